@@ -46,8 +46,8 @@ type Result<T> = std::result::Result<T, MigrationError>;
 pub enum MigrationError {
     /// The target directory is not empty.
     #[error(
-        "cannot migrate into {}: it is not empty; if an earlier migration created it, open it \
-         instead", .0.display()
+        "cannot migrate into {}: it is not empty; if an earlier migration created it and the node \
+         has not run on the old store since, open it instead", .0.display()
     )]
     TargetExists(PathBuf),
     /// The source failed, is inconsistent, changed during the copy, or cannot be encoded.
@@ -119,27 +119,27 @@ pub enum MigrationError {
     #[error(
         "cannot open {}: the old store that it replaced has other entries or another vote than \
          were copied, as after a rollback; if the node never reached its peers or clients on this \
-         log, move the log away and start again, and if it has not run on the old store since the \
-         migration, create the empty file {}; otherwise replace this member",
+         log, move the log away, delete {} if it exists, and start again; if it has not run on the \
+         old store since the migration, delete that store; otherwise replace this member",
         dir.display(), marker.display()
     )]
     OldStoreAhead {
         /// The directory of the log.
         dir: PathBuf,
-        /// The missing file that would record the migration.
+        /// The file that records the migration. It may be missing.
         marker: PathBuf,
     },
-    /// `open_or_migrate` could not check whether an unmarked old store has changed.
+    /// `open_or_migrate` could not check whether the old store has changed.
     #[error(
         "cannot compare {} with the old store that it replaced: {source}; remove the cause and start \
          again, or, if the old store is deleted or the node has not run on it since the migration, \
-         create the empty file {}; otherwise replace this member",
+         make {} an empty file; otherwise replace this member",
         dir.display(), marker.display()
     )]
     NotCompared {
         /// The directory of the log.
         dir: PathBuf,
-        /// The missing file that would record the migration.
+        /// The file that records the migration. It may be missing.
         marker: PathBuf,
         /// Why the old store could not be read or compared.
         source: BoxError,
@@ -279,8 +279,13 @@ impl Migration {
         if group.is_some() {
             return Ok(true);
         }
+        let needs_copy = match self.purpose {
+            Purpose::Publish => true,
+            Purpose::CompareCopy => !state.is_unused(),
+            Purpose::CompareState => false,
+        };
         self.source = Some(state);
-        Ok(self.purpose != Purpose::CompareState)
+        Ok(needs_copy)
     }
 
     /// For adapters: starts the copy of one group, or of the directory's single log for `None`.

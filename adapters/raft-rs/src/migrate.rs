@@ -121,9 +121,9 @@ pub fn migrate<S: Storage>(
 }
 
 /// As [`open_log`](crate::open_log), but first migrates the old store if `dir` holds no log yet. Call
-/// it at every start. `old` is the old store's file or directory. `copy` is called only while
-/// that is unmarked; it opens that store and passes it to [`copy_log`], with `None` as the group. If
-/// it finds no store, it returns `Ok` without that call.
+/// it at every start. `old` is the old store's file or directory. `copy` is called for as long
+/// as that exists, to notice a rollback; it opens that store and passes it to [`copy_log`], with
+/// `None` as the group. If it finds no store, it returns `Ok` without that call.
 ///
 /// The call can be killed at any step. Before it returns, it creates the file `migrated-to-hardlog`
 /// in `old`, or with that suffix beside it, and then never copies that store again. Until then

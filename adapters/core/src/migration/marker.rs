@@ -3,6 +3,8 @@
 //! The *pending file* describes a copy on which no node has run. It is renamed to the *marker*
 //! before a node may run, and the old store is stale from then on. Both lie with the old store, so
 //! they are present whenever that could be copied again.
+//!
+//! An empty marker is the operator's statement that the node has not run on the store since.
 
 use std::{
     fs,
@@ -39,6 +41,25 @@ impl<P: AsRef<Path>> From<P> for OldLog {
     }
 }
 
+/// The contents of a marker.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Mark {
+    Missing,
+    /// It is empty. That lets a node start if its store cannot be compared, but not if it differs.
+    Vouched,
+    Written(Vec<u8>),
+}
+
+impl Mark {
+    /// Whether the marker is that of a migration whose copy was like `copy`, except for its id.
+    pub(super) fn describes(&self, copy: &Log) -> bool {
+        fn without_id(text: &[u8]) -> Option<&[u8]> {
+            text.splitn(2, |byte| *byte == b'\n').nth(1)
+        }
+        matches!(self, Self::Written(text) if without_id(text) == without_id(&describe(copy)))
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Marker {
     pub(super) path: PathBuf,
@@ -65,10 +86,24 @@ impl Marker {
         self.path.try_exists().map_err(io_error("look for", &self.path))
     }
 
-    /// Whether the old store's path is a directory without any file.
+    pub(super) fn read(&self) -> Result<Mark> {
+        match fs::read(&self.path) {
+            Ok(text) if text.is_empty() => Ok(Mark::Vouched),
+            Ok(text) => Ok(Mark::Written(text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Mark::Missing),
+            // The marker may belong to root. Without its text, the comparison is only stricter.
+            Err(_) if self.exists()? => Ok(Mark::Written(Vec::new())),
+            Err(error) => Err(io_error("read", &self.path)(error)),
+        }
+    }
+
+    /// Whether the old store's path is a directory without any file but markers.
     pub(super) fn is_in_empty_directory(&self) -> bool {
+        let is_marker = |name: io::Result<fs::DirEntry>| {
+            name.is_ok_and(|name| name.file_name().to_string_lossy().ends_with(MARKER))
+        };
         let names = self.path.parent().and_then(|dir| fs::read_dir(dir).ok());
-        names.is_some_and(|mut names| names.next().is_none())
+        names.is_some_and(|mut names| names.all(is_marker))
     }
 
     /// Whether `log` is the pending copy, and has not gained an entry or a vote since.
@@ -80,21 +115,25 @@ impl Marker {
     }
 
     pub(super) fn set_pending(&self, log: &Log) -> Result<()> {
+        self.write_pending(&describe(log))
+    }
+
+    /// Prepares to mark a store that `log` is no fresh copy of. Call [`Self::confirm`] next.
+    pub(super) fn create(&self, log: &Log) -> Result<()> {
+        // This describes no copy, so a start after a crash does not discard the log.
+        self.write_pending(format!("log {}\n", log.log_id()).as_bytes())
+    }
+
+    fn write_pending(&self, text: &[u8]) -> Result<()> {
         let write = || {
             let mut file = fs::File::create(&self.pending)?;
-            file.write_all(&describe(log))?;
+            file.write_all(text)?;
             // DURABILITY: a start after a power cut would refuse a copy that this file does not
             // describe. That needs both its contents and its name.
             file.sync_all()
         };
         write().map_err(io_error("write", &self.pending))?;
         sync_parent(&self.pending)
-    }
-
-    /// Marks a store that needs no copy. Call [`Self::confirm`] next.
-    pub(super) fn create(&self) -> Result<()> {
-        // DURABILITY: the file is empty, and only its name matters.
-        fs::File::create(&self.path).map(drop).map_err(io_error("create", &self.path))
     }
 
     /// Turns the pending file into the marker, unless that exists.

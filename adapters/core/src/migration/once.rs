@@ -1,13 +1,14 @@
 //! Migrates at start-up, at most once.
 //!
 //! Until the old store has its [`Marker`], an operator may go back to it, and any copy may therefore
-//! be stale. Afterwards the old store is the stale one.
+//! be stale. Afterwards the old store should be the stale one. But an old release ignores the marker,
+//! so every start compares the store with the log, for as long as the store exists.
 //!
 //! | Log | Old store | Action |
 //! |---|---|---|
-//! | present | missing or marked | open |
+//! | present | missing, or only markers are left | open |
 //! | the pending copy | unmarked | discard the log, and continue as if it were missing |
-//! | has this store as its [`Origin`] | unmarked | open if the old store is empty, is as its [`Record`] says, or never existed; otherwise fail |
+//! | present | marked, or the log's [`Origin`] | open if the old store is empty, is as its [`Record`] says, or never existed; otherwise fail |
 //! | any other | unmarked | if the old store is empty, mark it and open; otherwise fail |
 //! | missing | marked | fail |
 //! | missing | unmarked, has data | copy, write the pending file, publish, open, and mark |
@@ -28,7 +29,7 @@ use hardlog::{Error, Log, Options, RecoveryReport};
 
 use super::{
     Migration, MigrationError, OldLog, Purpose, Result, io_error,
-    marker::Marker,
+    marker::{Mark, Marker},
     origin::Origin,
     record::{Record, StoreState},
     resolve, staging_of, sync_parent,
@@ -63,6 +64,7 @@ enum Step {
 struct Comparison {
     migration: Migration,
     marker: Marker,
+    mark: Mark,
     record: Option<Record>,
     opened: Opened,
 }
@@ -142,7 +144,7 @@ impl MigrateOnce {
                 if migration.check_not_empty().is_ok() {
                     return Err(MigrationError::NotMigrated { dir, marker: marker.path });
                 }
-                marker.create()?;
+                marker.create(&opened.0)?;
                 (*opened, Some(marker))
             }
             Step::Compare(comparison) => comparison.finish(copied, &origin, has_later_vote)?,
@@ -166,40 +168,56 @@ impl Comparison {
     ) -> Result<(Opened, Option<Marker>)> {
         if let Err(error) = copied {
             // The error itself shows nothing: a damaged store also reports missing files or keys.
-            if self.may_have_store(origin)? {
+            if self.mark != Mark::Vouched && self.may_have_store(origin)? {
                 return Err(self.not_compared(error));
             }
             tracing::warn!(
                 dir = %self.migration.target.display(),
                 %error,
-                "cannot read an old store, and opens the log because none is known to exist; if the \
-                 node has run on one since this log was created, stop it and replace it with a new \
-                 member"
+                "cannot read an old store, and opens the log because none is known to be in use; if \
+                 the node has run on one since this log was created, stop it and replace it with a \
+                 new member"
             );
-            return Ok((self.opened, None));
+            return Ok((self.opened, (self.mark != Mark::Missing).then_some(self.marker)));
         }
         check_single_log(&self.migration)?;
         match self.relation(has_later_vote)? {
-            // This marker only saves the next start a comparison, so the disk may be full.
-            Relation::Continued => {
-                Ok((self.opened, self.marker.create().is_ok().then_some(self.marker)))
-            }
             Relation::Diverged => Err(MigrationError::OldStoreAhead {
                 dir: self.migration.target,
                 marker: self.marker.path,
             }),
-            Relation::Compacted(index) => Err(self.not_compared(format!(
-                "entry {index}, the old store's last, is compacted, and the release that migrated \
-                 the store kept no record of it"
-            ))),
+            Relation::Compacted(index) if self.mark != Mark::Vouched => {
+                Err(self.not_compared(format!(
+                    "entry {index}, the old store's last, is compacted, and the log has no record \
+                     of that store"
+                )))
+            }
+            Relation::Continued | Relation::Compacted(_) => Ok(self.accept()),
         }
+    }
+
+    /// Records that the log continues the store. A node must be able to start on a full disk, so a
+    /// failure is left to the next start.
+    fn accept(mut self) -> (Opened, Option<Marker>) {
+        // The copy may hold the space that the files need.
+        self.migration.staged = None;
+        let log = &self.opened.0;
+        // A store that seems unused may be on a volume that is not mounted.
+        let state = self.migration.source.filter(|it| self.record.is_none() && !it.is_unused());
+        if let Some(Err(error)) = state.map(|it| Record::write(&self.migration.target, log, &it)) {
+            tracing::warn!(%error, "cannot record the old store's state; the next start retries");
+        }
+        let is_marked = self.mark != Mark::Missing || self.marker.create(log).is_ok();
+        (self.opened, is_marked.then_some(self.marker))
     }
 
     /// False if the log has never had an old store, or if nothing is left at its path.
     fn may_have_store(&self, origin: &Origin) -> Result<bool> {
         let log = &self.opened.0;
         let is_used = |record: &Record| !record.matches(log, &StoreState::default());
-        let had_store = self.record.as_ref().is_some_and(is_used) || origin.was_marked(log)?;
+        let had_store = self.mark != Mark::Missing
+            || self.record.as_ref().is_some_and(is_used)
+            || origin.was_marked(log)?;
         Ok(had_store && !self.marker.is_in_empty_directory())
     }
 
@@ -214,6 +232,9 @@ impl Comparison {
             return Ok(Relation::Continued);
         }
         let old = self.migration.staged()?.groups.default_log()?;
+        if self.mark.describes(&old) {
+            return Ok(Relation::Continued);
+        }
         if has_later_vote(&old, log) {
             return Ok(Relation::Diverged);
         }
@@ -236,19 +257,21 @@ fn step_with_log(
     origin: &Origin,
     opened: Opened,
 ) -> Result<Step> {
-    let marker = match marker {
-        Some(marker) if !marker.exists()? => marker,
-        marked_or_missing => return Ok(Step::Open(opened, marked_or_missing)),
-    };
-    if !marker.is_pending(&opened.0)? {
+    let Some(marker) = marker else { return Ok(Step::Open(opened, None)) };
+    let mark = marker.read()?;
+    let is_marked = mark != Mark::Missing;
+    if is_marked && marker.is_in_empty_directory() {
+        return Ok(Step::Open(opened, Some(marker)));
+    }
+    if is_marked || !marker.is_pending(&opened.0)? {
         let migration = |purpose| Migration::new(dir.to_owned(), options.clone(), purpose);
-        if !origin.is_recorded(&opened.0)? {
+        if !is_marked && !origin.is_recorded(&opened.0)? {
             return Ok(Step::Inspect(migration(Purpose::CompareCopy), marker, Box::new(opened)));
         }
         let record = Record::read(dir)?;
         let purpose = if record.is_some() { Purpose::CompareState } else { Purpose::CompareCopy };
         let migration = migration(purpose);
-        return Ok(Step::Compare(Box::new(Comparison { migration, marker, record, opened })));
+        return Ok(Step::Compare(Box::new(Comparison { migration, marker, mark, record, opened })));
     }
     tracing::info!(dir = %dir.display(), "the last migration did not finish; copying again");
     drop(opened);

@@ -3,8 +3,9 @@
 //! A node that runs on the old store changes its vote, its last entry or its commit index. The
 //! record shows that, whatever the store and the log have compacted since.
 //!
-//! It is written before the log is published, and never changes. It is separate from the
-//! [`Origin`](super::origin::Origin), because earlier releases compare all of that file.
+//! It is written before the log is published, or by the first comparison of a log that lacks it, and
+//! never changes. It is separate from the [`Origin`](super::origin::Origin), because earlier
+//! releases compare all of that file.
 
 use std::{
     fs,
@@ -14,7 +15,7 @@ use std::{
 
 use hardlog::{EntryId, Index, Log};
 
-use super::{Result, io_error, sync_parent};
+use super::{Result, io_error, sync_parent, with_suffix};
 
 /// The file's name in the log's directory.
 pub(super) const RECORD_FILE: &str = "SOURCE";
@@ -55,15 +56,17 @@ impl StoreState {
 pub(super) struct Record(Vec<u8>);
 
 impl Record {
-    /// Records `state` in `dir`, which holds the unpublished `log`.
+    /// Records `state` in `dir`, which holds `log`.
     pub(super) fn write(dir: &Path, log: &Log, state: &StoreState) -> Result<()> {
         let path = dir.join(RECORD_FILE);
         let write = || {
-            let mut file = fs::File::create(&path)?;
+            let unfinished = with_suffix(&path, ".new");
+            let mut file = fs::File::create(&unfinished)?;
             file.write_all(state.describe(log).as_bytes())?;
             // DURABILITY: a published log without the contents or the name of this file would
             // refuse an unchanged old store.
-            file.sync_all()
+            file.sync_all()?;
+            fs::rename(unfinished, &path)
         };
         write().map_err(io_error("write", &path))?;
         sync_parent(&path)

@@ -98,7 +98,8 @@ fn the_log_gets_the_owner_and_mode_of_its_directory() {
     }
 }
 
-/// Starts as an adapter does. The old store has one entry if `has_data`.
+/// Starts as an adapter does, and returns whether that copies the old store, which has one entry if
+/// `has_data`.
 fn start(
     dir: &Path,
     options: Options,
@@ -106,7 +107,7 @@ fn start(
     has_data: bool,
 ) -> Result<(Log, bool)> {
     let mut once = MigrateOnce::begin(dir, options, old)?;
-    let is_copied = once.migration().is_some();
+    let is_copied = once.migration().is_some_and(|migration| !migration.is_comparison());
     let state =
         StoreState { last: has_data.then_some(EntryId::new(1, 1)), ..StoreState::default() };
     if let Some(migration) = once.migration()
@@ -234,9 +235,9 @@ fn a_log_beside_an_unmarked_store_opens_only_if_that_is_empty() {
             let refused = start(&dir, options().create_if_missing(creates), &old, true);
             assert!(matches!(refused, Err(MigrationError::NotMigrated { .. })), "{refused:?}");
         }
-        for reads_old in [true, false] {
-            let (log, has_read) = start(&dir, options(), &old, false).unwrap();
-            assert_eq!((log.log_id(), has_read), (id, reads_old));
+        for _ in 0..2 {
+            assert_eq!(start(&dir, options(), &old, false).unwrap().0.log_id(), id);
+            assert!(old.join("migrated-to-hardlog").exists());
         }
     }
 }
@@ -285,9 +286,9 @@ fn a_log_that_has_replaced_the_store_at_a_path_opens_whatever_is_left_there() {
             false
         })
         .unwrap();
-        for reads_old in [true, false] {
-            let (log, has_read) = start(&dir, options(), &old, is_migrated).unwrap();
-            assert_eq!((log.log_id(), has_read), (id, reads_old));
+        for _ in 0..2 {
+            assert_eq!(start(&dir, options(), &old, is_migrated).unwrap().0.log_id(), id);
+            assert!(old.join("migrated-to-hardlog").exists());
         }
         let refused = start(&dir, options(), OldLog::named(&old, "other"), true);
         assert!(matches!(refused, Err(MigrationError::NotMigrated { .. })), "{refused:?}");

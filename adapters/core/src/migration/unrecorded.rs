@@ -1,4 +1,4 @@
-//! Compares an unmarked old store with a log that has no [record](super::record) of it, because an
+//! Compares an old store with a log that has no [record](super::record) of it, because an
 //! earlier release has migrated it.
 //!
 //! Only the log's own entries can then show that the node has not run on the old store since. Equal

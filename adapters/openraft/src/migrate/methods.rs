@@ -25,8 +25,8 @@ macro_rules! migration_methods {
 
         /// As [`open_log`](crate::open_log), but first [migrates](Self::migrate) the old store if
         /// `dir` holds no log yet. Call it at every start. `old` is the old store's file or
-        /// directory, and `open_old` opens that store; it is called only while that is
-        /// unmarked. Blocks on the disk.
+        /// directory, and `open_old` opens that store; it is called for as long as that exists, to
+        /// notice a rollback. Blocks on the disk.
         ///
         /// The call can be killed at any step. Before it returns, it creates the file
         /// `migrated-to-hardlog` in `old`, or with that suffix beside it, and then never migrates

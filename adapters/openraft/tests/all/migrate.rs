@@ -9,7 +9,7 @@ use std::{
 };
 
 use hardlog::{Log, Options};
-use hardlog_openraft::{MessagePack, v0_9, v0_10};
+use hardlog_openraft::{Bincode, MessagePack, v0_9, v0_10};
 use openraft::{
     RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage, RaftLogStorageExt},
@@ -173,8 +173,9 @@ async fn a_purged_bincode_log_and_its_snapshot_convert_to_message_pack() {
     let dir = tempfile::tempdir().unwrap();
     let entries: Vec<_> = (0..100).map(|index| blank_ent::<Config09>(3, 2, index)).collect();
     let notes = Lines(vec!["state".to_owned()]);
-    let mut old =
-        v0_9::LogStore::<Config09>::new(Log::create(dir.path().join("old"), options()).unwrap());
+    let mut old = v0_9::LogStore::<Config09, Bincode>::new(
+        Log::create(dir.path().join("old"), options()).unwrap(),
+    );
     let mut machine = v0_9::StateMachine::open(&old, notes.clone()).unwrap();
     old.save_vote(&Vote::new(7, 2)).await.unwrap();
     old.blocking_append(entries.clone()).await.unwrap();
@@ -205,8 +206,13 @@ async fn a_migration_at_start_up_opens_the_old_store_only_once() {
     assert_eq!(contents(&mut store).await, contents(&mut source.clone()).await);
     drop(store);
 
+    let unchanged = async || Result::Ok(source.clone());
+    Store::open_or_migrate(&dir, options(), &old, unchanged).await.unwrap();
+    let rolled_back = async || Result::Ok(RedbLog { term: 8, ..source.clone() });
+    let error = Store::open_or_migrate(&dir, options(), &old, rolled_back).await.unwrap_err();
+    assert!(matches!(error, hardlog_openraft::MigrationError::OldStoreAhead { .. }), "{error}");
+
     let stale = async || Err::<RedbLog, _>("the old store was opened again");
-    Store::open_or_migrate(&dir, options(), &old, stale).await.unwrap();
     fs::remove_dir_all(&dir).unwrap();
     let error = Store::open_or_migrate(&dir, options(), &old, stale).await.unwrap_err();
     assert!(matches!(error, hardlog_openraft::MigrationError::AlreadyMigrated { .. }), "{error}");
@@ -219,10 +225,10 @@ async fn a_restored_old_store_is_refused_if_its_vote_has_changed() {
         let (dir, old) = (root.path().join("log"), root.path().join("old.redb"));
         let marker = root.path().join("old.redb.migrated-to-hardlog");
         let source = RedbLog::create(&old, None, 0..=200);
-        for (turn, term) in [7, 7, 6, 8].into_iter().enumerate() {
+        for term in [7, 7, 6, 8] {
             let open_old = async || Result::Ok(RedbLog { term, ..source.clone() });
             let opened = Store::open_or_migrate(&dir, options(), &old, open_old).await;
-            if turn == 0 && !has_record {
+            if opened.is_ok() && !has_record {
                 fs::remove_file(dir.join("SOURCE")).unwrap();
             }
             let was_marked = fs::remove_file(&marker).is_ok();

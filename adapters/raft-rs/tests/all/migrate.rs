@@ -163,10 +163,11 @@ fn a_migration_at_start_up_copies_only_once() {
     let root = tempfile::tempdir().unwrap();
     let (dir, old) = (root.path().join("log"), root.path().join("old.redb"));
     let source = RedbStorage::create(&old, &entries(100));
-    for must_copy in [true, false] {
+    for copy_count in [1, 0] {
         let copy = |migration: &mut Migration| {
-            assert!(must_copy);
-            copy_log(&Source::new(&source, 105), migration, None)
+            copy_log(&Source::new(&source, 105), migration, None)?;
+            assert_eq!(migration.copied().len(), copy_count);
+            Ok(())
         };
         let (log, _) = hardlog_raft_rs::open_or_migrate(&dir, options(), &old, copy).unwrap();
         assert_eq!(log.last_log_index(), source.last_index().ok());
@@ -263,6 +264,29 @@ fn a_rollback_is_refused_whichever_side_has_compacted() {
             Err(MigrationError::NotCompared { .. }) if !has_record => {}
             other => panic!("{other:?}; compacts old: {compacts_old}, record: {has_record}"),
         }
+    }
+}
+
+/// An operator deploys the old release again, which ignores the marker.
+#[test]
+fn a_rollback_that_touches_no_file_is_refused() {
+    for has_record in [true, false] {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, old) = (root.path().join("log"), root.path().join("old"));
+        fs::write(&old, "").unwrap();
+        let storage = MemStorage::new_with_conf_state(voters(&[1]));
+        let upgrade = |index, term| {
+            storage.wl().set_hardstate(hard_state(term, 1, index));
+            storage.wl().append(&[with_data(index, term, "old")]).unwrap();
+            let copy = |migration: &mut _| copy_log(&Source::new(&storage, 0), migration, None);
+            hardlog_raft_rs::open_or_migrate(&dir, options(), &old, copy).map(drop)
+        };
+        upgrade(1, 1).unwrap();
+        if !has_record {
+            fs::remove_file(dir.join("SOURCE")).unwrap();
+        }
+        let refused = upgrade(2, 5);
+        assert!(matches!(refused, Err(MigrationError::OldStoreAhead { .. })), "{refused:?}");
     }
 }
 

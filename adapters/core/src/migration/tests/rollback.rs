@@ -1,16 +1,17 @@
-//! A start that finds the old store without its marker, as after a rollback.
+//! A start that finds the old store beside the log, as after a rollback.
 
 use super::{super::record::RECORD_FILE, *};
 
 /// A log that was copied from a store with one entry, whose marker has been lost since.
-struct Unmarked {
+struct Migrated {
     _root: tempfile::TempDir,
     dir: PathBuf,
     old: PathBuf,
     marker: PathBuf,
+    marker_text: Vec<u8>,
 }
 
-impl Unmarked {
+impl Migrated {
     /// `run` is what the node has done on the log. Earlier releases leave no record.
     fn new(has_record: bool, run: impl FnOnce(&mut Log)) -> Self {
         let root = tempfile::tempdir().unwrap();
@@ -21,18 +22,20 @@ impl Unmarked {
         run(&mut log);
         log.close().unwrap();
         let marker = marker::Marker::of(&(&old).into()).unwrap().unwrap().path;
+        let marker_text = fs::read(&marker).unwrap();
         fs::remove_file(&marker).unwrap();
         if !has_record {
             fs::remove_file(dir.join(RECORD_FILE)).unwrap();
         }
-        Self { _root: root, dir, old, marker }
+        Self { _root: root, dir, old, marker, marker_text }
     }
 
     fn start(&self, copy: impl FnOnce(&mut Migration) -> Result<()>) -> Result<()> {
+        let was_marked = self.marker.exists();
         let mut once = MigrateOnce::begin(&self.dir, options(), &self.old)?;
         let copied = once.migration().map_or(Ok(()), copy);
         let result = once.finish_after(copied, |_, _| false).map(drop);
-        assert!(result.is_ok() || !self.marker.exists(), "a refused store was marked");
+        assert!(result.is_ok() || self.marker.exists() == was_marked, "a refused store was marked");
         assert!(!staging_of(&self.dir).exists());
         result
     }
@@ -73,7 +76,7 @@ fn a_store_is_compared_with_its_record_without_a_copy() {
         (StoreState { vote: Some(vec![1]), ..copied.clone() }, false),
         (StoreState { commit: Some(1), ..copied.clone() }, false),
     ] {
-        let node = Unmarked::new(true, compact);
+        let node = Migrated::new(true, compact);
         let result = node.start(|migration| {
             assert!(!migration.note_source(None, Ok(state.clone()))?);
             assert!(!staging_of(&node.dir).exists(), "a full disk would stop the start");
@@ -109,7 +112,7 @@ fn without_a_record_a_store_is_refused_if_it_has_a_vote_or_an_entry_that_the_log
         (3, 1, &[], false),
     ];
     for (term, vote, commands, opens) in stores {
-        let node = Unmarked::new(false, lead_term_2);
+        let node = Migrated::new(false, lead_term_2);
         let result = node.start_with(term, vote, commands);
         let is_refused = matches!(result, Err(MigrationError::OldStoreAhead { .. }));
         assert_eq!((is_refused, node.marker.exists()), (!opens, opens), "{term} {commands:?}");
@@ -118,7 +121,7 @@ fn without_a_record_a_store_is_refused_if_it_has_a_vote_or_an_entry_that_the_log
 
 #[test]
 fn without_a_record_a_compacted_entry_stops_the_start_until_the_store_is_marked() {
-    let node = Unmarked::new(false, compact);
+    let node = Migrated::new(false, compact);
     let error = node.start_with(2, 1, &["other"]).unwrap_err();
     assert!(matches!(error, MigrationError::NotCompared { .. }), "{error}");
     assert!(error.to_string().contains(node.marker.to_str().unwrap()), "{error}");
@@ -130,7 +133,7 @@ fn without_a_record_a_compacted_entry_stops_the_start_until_the_store_is_marked(
 #[test]
 fn an_unreadable_store_stops_the_start_whatever_its_error_says() {
     for has_record in [true, false] {
-        let node = Unmarked::new(has_record, |_| {});
+        let node = Migrated::new(has_record, |_| {});
         for cause in [
             "Permission denied",
             "Corruption: 000012.sst: No such file or directory",
@@ -162,5 +165,80 @@ fn a_function_that_finds_no_old_store_lets_the_node_start() {
         fs::write(old.join("state machine"), "").unwrap();
         start(options()).unwrap();
         start(options()).unwrap();
+    }
+}
+
+/// A migrated node whose old store has kept its marker.
+fn marked(has_record: bool, run: impl FnOnce(&mut Log)) -> Migrated {
+    let node = Migrated::new(has_record, run);
+    fs::write(&node.marker, &node.marker_text).unwrap();
+    node
+}
+
+/// Reads a store whose entries are all in term 1, as an adapter does.
+fn store_of(entry_count: u64) -> impl Fn(&mut Migration) -> Result<()> {
+    move |migration| {
+        let state = StoreState { last: Some(EntryId::new(entry_count, 1)), ..Default::default() };
+        if migration.note_source(None, Ok(state))? {
+            let mut copy = migration.start_log(None)?;
+            (1..=entry_count)
+                .try_for_each(|index| copy.append(&[Entry::new(index, 1, "copied")]))?;
+            copy.finish();
+        }
+        Ok(())
+    }
+}
+
+fn unreadable(_: &mut Migration) -> Result<()> {
+    Err(MigrationError::from_source("the store is locked"))
+}
+
+/// The old release knows nothing of the marker, so a rollback need not remove it.
+#[test]
+fn a_marked_store_that_has_changed_is_refused_until_it_is_deleted() {
+    for variant in 0..8 {
+        let [has_record, has_origin, is_emptied] = [1, 2, 4].map(|bit| variant & bit != 0);
+        let node = marked(has_record, lead_term_2);
+        if !has_origin {
+            fs::remove_file(node.dir.join(origin::ORIGIN_FILE)).unwrap();
+        }
+        if is_emptied {
+            fs::write(&node.marker, "").unwrap();
+        }
+        let refused = node.start(store_of(2));
+        assert!(matches!(refused, Err(MigrationError::OldStoreAhead { .. })), "{refused:?}");
+        fs::remove_file(node.old.join("store")).unwrap();
+        node.start(|_| panic!("only the marker is left")).unwrap();
+    }
+}
+
+#[test]
+fn a_marked_store_that_is_unreadable_stops_the_start_until_its_marker_is_emptied() {
+    let lost_marker = Migrated::new(true, |_| {});
+    lost_marker.start(store_of(1)).unwrap();
+    for node in [marked(true, |_| {}), marked(false, |_| {}), lost_marker] {
+        let refused = node.start(unreadable);
+        assert!(matches!(refused, Err(MigrationError::NotCompared { .. })), "{refused:?}");
+        fs::write(&node.marker, "").unwrap();
+        node.start(unreadable).unwrap();
+    }
+}
+
+#[test]
+fn a_compacted_log_without_a_record_opens_beside_its_unchanged_store_and_gains_one() {
+    for is_emptied in [false, true] {
+        let node = marked(false, compact);
+        if is_emptied {
+            fs::write(&node.marker, "").unwrap();
+        }
+        node.start(store_of(1)).unwrap();
+        node.start(|migration| {
+            store_of(1)(migration)?;
+            assert!(migration.copied().is_empty());
+            Ok(())
+        })
+        .unwrap();
+        let refused = node.start(store_of(2));
+        assert!(matches!(refused, Err(MigrationError::OldStoreAhead { .. })), "{refused:?}");
     }
 }
