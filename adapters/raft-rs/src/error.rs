@@ -84,6 +84,14 @@ pub enum Error {
         /// The last index of the log.
         last: Index,
     },
+    /// The leader or this node uses [`SnapshotData::Aside`](crate::SnapshotData::Aside), and the
+    /// snapshot's file has not been received.
+    #[error(
+        "cannot install the snapshot at index {0}: this node or its leader uses SnapshotData::Aside, \
+         and the snapshot's file has not arrived; use the same mode on all nodes, and receive the \
+         file before you step the message"
+    )]
+    SnapshotDataMissing(Index),
 }
 
 impl Error {

@@ -32,6 +32,10 @@ use crate::{
 /// The most snapshot data that fits a protobuf message, with room for the other fields.
 const MESSAGE_DATA_MAX: u64 = (2 << 30) - (1 << 20);
 
+/// The data of a message whose snapshot is transferred aside. Empty data would be a valid state.
+/// Releases must agree on these bytes.
+const ASIDE: &[u8] = b"hardlog: the data of this snapshot is transferred aside";
+
 impl LogStorage {
     /// Starts a snapshot of the state machine as of `index`, with the membership `members` at that
     /// index. The writer can be moved to another thread; its `commit` returns the mark.
@@ -219,12 +223,15 @@ impl View {
 
     fn message(&self, mut file: SnapshotReader) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
-        if let SnapshotData::InMessage { .. } = self.snapshot_data {
-            self.check_message_len(file.len())?;
-            let mut data = Vec::new();
-            file.read_to_end(&mut data)?;
-            snapshot.data = data.into();
+        let mut data = Vec::new();
+        match self.snapshot_data {
+            SnapshotData::InMessage { .. } => {
+                self.check_message_len(file.len())?;
+                file.read_to_end(&mut data)?;
+            }
+            SnapshotData::Aside => data.extend_from_slice(ASIDE),
         }
+        snapshot.data = data.into();
         *snapshot.mut_metadata() = metadata(&file)?;
         Ok(snapshot)
     }
@@ -241,6 +248,11 @@ impl View {
         let id = EntryId::new(meta.index, meta.term);
         self.check_up_to_date(id)?;
         let members = convert::encode_membership(id.index, meta.get_conf_state());
+        let is_aside = self.snapshot_data == SnapshotData::Aside || snapshot.get_data() == ASIDE;
+        let store = &self.snapshots;
+        if is_aside && !store.list()?.iter().any(|file| file.id == id) {
+            return Err(Error::SnapshotDataMissing(id.index));
+        }
         if !self.stores_snapshots {
             return Ok(Installed { id, mark: None, members });
         }
@@ -249,21 +261,14 @@ impl View {
             convert::decode_membership(stored)
                 .is_ok_and(|(index, stored)| index == id.index && stored == *meta.get_conf_state())
         };
-        let store = &self.snapshots;
-        let mark = match self.snapshot_data {
-            SnapshotData::Aside => store.open(id)?.mark(),
-            // A repeated or empty message must not replace a complete file of the same snapshot.
-            SnapshotData::InMessage { .. }
-                if store.verify(id).is_ok_and(|file| has_same_members(&file.meta)) =>
-            {
-                store.open(id)?.mark()
-            }
-            SnapshotData::InMessage { .. } => {
-                // DURABILITY: `commit` syncs the file and its name before a batch marks it.
-                let mut file = store.begin(id, &members)?;
-                file.write_all(snapshot.get_data())?;
-                file.commit()?
-            }
+        // A repeated or empty message must not replace a complete file of the same snapshot.
+        let mark = if is_aside || store.verify(id).is_ok_and(|file| has_same_members(&file.meta)) {
+            store.open(id)?.mark()
+        } else {
+            // DURABILITY: `commit` syncs the file and its name before a batch marks it.
+            let mut file = store.begin(id, &members)?;
+            file.write_all(snapshot.get_data())?;
+            file.commit()?
         };
         Ok(Installed { id, mark: Some(mark), members })
     }

@@ -41,10 +41,11 @@ pub enum SnapshotData {
         /// The maximum snapshot size in bytes.
         max: u64,
     },
-    /// Outside the message, which carries only the metadata. The application reads the file and its
-    /// `offer` from `SnapshotStore::open` on the leader, and writes it with
-    /// `SnapshotStore::receive` on the follower. It steps the message only after the receiver's
-    /// `commit`.
+    /// Outside the message, which carries the metadata and a placeholder for the data. The
+    /// application reads the file and its `offer` from `SnapshotStore::open` on the leader, and writes
+    /// it with `SnapshotStore::receive` on the follower. It steps the message only after the
+    /// receiver's `commit`. A follower without the file fails with `SnapshotDataMissing`, whatever
+    /// its own mode.
     Aside,
 }
 

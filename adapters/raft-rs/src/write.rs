@@ -130,7 +130,7 @@ impl LogStorage {
     /// [`Log::large_batch_max`] allows.
     ///
     /// # Errors
-    /// See [`Error::Log`]; `Snapshot`, `SnapshotOutOfDate`.
+    /// See [`Error::Log`]; `Snapshot`, `SnapshotOutOfDate`, `SnapshotDataMissing`.
     pub fn write<'a>(&mut self, update: impl Into<Update<'a>>) -> Result<Ticket> {
         let update = update.into();
         let installed = self.view.install_snapshot_of(&update)?;

@@ -12,7 +12,8 @@ use hardlog_raft_rs::{
 };
 
 use super::fixtures::{
-    all_entries, entry, hard_state, open, options, snapshot, three_entries, voters, with_data,
+    all_entries, entry, hard_state, open, open_shared, options, snapshot, three_entries, voters,
+    with_data,
 };
 
 fn mark_new_snapshot(
@@ -172,7 +173,7 @@ fn a_snapshot_can_be_transferred_outside_the_message() {
     let mut leader = three_entries().with_snapshot_data(SnapshotData::Aside);
     mark_new_snapshot(&mut leader, 4, &[1, 2], "large");
     let message = leader.snapshot(0, 2).unwrap();
-    assert!(message.get_data().is_empty());
+    assert_ne!(message.get_data(), b"large");
 
     let mut follower = open(&SimFs::new(8)).with_snapshot_data(SnapshotData::Aside);
     let update = Update { snapshot: Some(&message), ..Update::default() };
@@ -190,6 +191,32 @@ fn a_snapshot_can_be_transferred_outside_the_message() {
     let mut data = String::new();
     file.read_to_string(&mut data).unwrap();
     assert_eq!((&meta, data.as_str()), (message.get_metadata(), "large"));
+}
+
+#[test]
+fn a_follower_in_any_mode_refuses_a_snapshot_whose_data_was_left_aside() {
+    let mut leader = three_entries().with_snapshot_data(SnapshotData::Aside);
+    mark_new_snapshot(&mut leader, 4, &[1, 2], "state");
+    let message = leader.snapshot(0, 2).unwrap();
+    let update = Update { snapshot: Some(&message), ..Update::default() };
+    for mode in [SnapshotData::default(), SnapshotData::Aside] {
+        let mut follower = open(&SimFs::new(8)).with_snapshot_data(mode);
+        let error = follower.write(update).unwrap_err().to_string();
+        assert!(error.contains("SnapshotData::Aside"), "{error}");
+        assert!(follower.last_index() == Ok(0) && follower.restore().unwrap().is_none());
+    }
+    let plain = open_shared(&SimFs::new(8)).unwrap();
+    assert!(plain.save(update).is_err() && plain.last_index() == Ok(0));
+}
+
+#[test]
+fn an_empty_state_is_installed_from_its_message() {
+    let mut leader = three_entries();
+    mark_new_snapshot(&mut leader, 4, &[1, 2], "");
+    let message = leader.snapshot(0, 2).unwrap();
+    let mut follower = open(&SimFs::new(8));
+    follower.write(Update { snapshot: Some(&message), ..Update::default() }).unwrap();
+    assert_eq!(follower.restore().unwrap().unwrap().1.len(), 0);
 }
 
 #[test]
