@@ -16,10 +16,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Index, Term};
+use hardlog::{EntryId, Index, Log, Term};
 use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
 use tikv_raft::{
-    Config, INVALID_ID, ProgressState, RawNode, Ready, StateRole, Storage,
+    CAMPAIGN_TRANSFER, Config, INVALID_ID, ProgressState, RawNode, Ready, StateRole, Storage,
     eraftpb::{Message, MessageType},
 };
 
@@ -33,6 +33,11 @@ const PROBE: &[u8] = b"hardlog-probe";
 /// clears the flag. It dereferences to `RawNode`, but [`step`](Self::step), [`tick`](Self::tick),
 /// [`campaign`](Self::campaign) and [`ready`](Self::ready) must be called on the `Node`: those of
 /// `RawNode` bypass its rules.
+///
+/// With `check_quorum`, a follower grants no vote for `election_tick` ticks after it has heard from
+/// its leader, and lease reads rely on that. A `RawNode` forgets it at a restart. A `Node` therefore
+/// neither votes nor campaigns for that long after its start, unless it is new or the only voter, or
+/// the leader transfers its leadership.
 ///
 /// # The event loop
 ///
@@ -74,6 +79,8 @@ pub struct Node {
     /// The ticks since a peer with an earlier term first needed this node's, unless a current
     /// leader has been heard since.
     outdated_peer_ticks: Option<usize>,
+    /// The ticks that may be left of a lease which the node granted before its start.
+    lease_ticks: usize,
 }
 
 struct Recovering {
@@ -118,10 +125,12 @@ impl Node {
                  does not include; the state machine is incomplete unless it is durable by itself"
             );
         }
+        let may_have_lease = config.check_quorum && may_have_followed(storage.log());
         let mut node = Self {
             raw: RawNode::new(config, storage, logger)?,
             recovering: None,
             outdated_peer_ticks: None,
+            lease_ticks: if may_have_lease { config.election_tick } else { 0 },
         };
         let log = node.raw.mut_store().log_mut();
         if recovery::is_needed(log) {
@@ -155,6 +164,8 @@ impl Node {
     /// As `RawNode::tick`. A recovering node probes its peers instead of campaigning.
     pub fn tick(&mut self) -> bool {
         self.try_finish();
+        // raft-rs itself campaigns no earlier than at the tick that ends the lease.
+        self.lease_ticks = self.lease_ticks.saturating_sub(1);
         let is_leader = self.raw.raft.state == StateRole::Leader;
         self.outdated_peer_ticks =
             self.outdated_peer_ticks.filter(|_| !is_leader).map(|ticks| ticks.saturating_add(1));
@@ -172,13 +183,14 @@ impl Node {
         self.raw.has_ready()
     }
 
-    /// As `RawNode::campaign`. Does nothing while the node is recovering, or
-    /// [waits for its disk](can_campaign).
+    /// As `RawNode::campaign`. Does nothing while the node is recovering, may have granted a lease
+    /// before its start, or [waits for its disk](can_campaign).
     ///
     /// # Errors
     /// Those of `RawNode::campaign`.
     pub fn campaign(&mut self) -> tikv_raft::Result<()> {
-        if self.recovering.is_none() && can_campaign(&self.raw) {
+        let is_bound = self.lease_ticks > 0 && !is_sole_voter(&self.raw);
+        if self.recovering.is_none() && !is_bound && can_campaign(&self.raw) {
             self.raw.campaign()
         } else {
             Ok(())
@@ -187,15 +199,15 @@ impl Node {
 
     /// As `RawNode::ready`. A sole voter sends nothing until its term is durable.
     pub fn ready(&mut self) -> Ready {
-        let raft = &mut self.raw.raft;
+        let raft = &self.raw.raft;
         // raft-rs lets a leader send before it saves, and a sole voter leads before it has saved its
         // term. After a power cut, it would give the ids of the entries sent to other entries.
         if raft.state == StateRole::Leader
             && !raft.raft_log.match_term(raft.raft_log.persisted, raft.term)
-            && raft.prs().has_quorum(&[raft.id].into_iter().collect())
+            && is_sole_voter(&self.raw)
         {
             // The next heartbeat resumes the replication.
-            raft.msgs.clear();
+            self.raw.raft.msgs.clear();
         }
         self.raw.ready()
     }
@@ -222,6 +234,9 @@ impl Node {
                     recovering.record_answer(&message, last);
                 }
             }
+            // As raft-rs does during a lease that it knows of. The candidate will ask again.
+            (MessageType::MsgRequestVote | MessageType::MsgRequestPreVote, _)
+                if self.lease_ticks > 0 && message.context != CAMPAIGN_TRANSFER => {}
             (MessageType::MsgRequestVote | MessageType::MsgRequestPreVote, Some(recovering)) => {
                 recovering.rule.report(message.from, last, None);
                 if recovering.accepts(last) {
@@ -390,9 +405,22 @@ pub fn can_campaign<S: Storage>(node: &RawNode<S>) -> bool {
     }
     let log = &raft.raft_log;
     let is_installing = log.applied.saturating_add(1) < log.first_index();
-    let would_lead_unsaved =
-        log.persisted < log.last_index() && raft.prs().has_quorum(&[raft.id].into_iter().collect());
+    let would_lead_unsaved = log.persisted < log.last_index() && is_sole_voter(node);
     !is_installing && !would_lead_unsaved
+}
+
+fn is_sole_voter<S: Storage>(node: &RawNode<S>) -> bool {
+    node.raft.prs().has_quorum(&[node.raft.id].into_iter().collect())
+}
+
+/// Whether the node may have answered a leader, which it does only after saving that leader's term.
+/// A bootstrapped log starts in term 1, in which its group has no leader.
+fn may_have_followed(log: &Log) -> bool {
+    let state = log.hard_state();
+    let is_founding = (state.term, state.vote) == (1, None)
+        && log.prev_id() == Some(EntryId::new(1, 1))
+        && log.snapshot_mark().is_none();
+    recovery::is_needed(log) || (state.term > 0 && !is_founding)
 }
 
 fn is_from_leader(message: &Message) -> bool {

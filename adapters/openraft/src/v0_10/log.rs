@@ -20,10 +20,10 @@ use openraft::{
     vote::RaftVote,
 };
 
-use super::{Codecs, Config, release::resumes_terms};
+use super::{Codecs, Config, release::is_alpha};
 use crate::{
     backend::{OpenLog, READ_MAX, Reader, half_open},
-    codec::{self, Bincode, Codec, LeaderTag},
+    codec::{self, Codec, LeaderTag},
     error::{Error, ValueKind},
     handle::StoreHandle,
     runner::Mode,
@@ -32,15 +32,18 @@ use crate::{
 
 /// The log of one node as openraft's [`RaftLogStorage`]: entries, vote and committed id.
 ///
-/// `K` is the codec. An encoded entry must fit [`Log::large_batch_max`] (512 MiB by default), and
-/// an encoded vote 4096 bytes.
-pub struct LogStore<C, K = Bincode> {
+/// `K` is the codec: [`MessagePack`](crate::MessagePack) for a new log, and otherwise the one that
+/// wrote the log. A program that named none wrote it with [`Bincode`](crate::Bincode).
+///
+/// An encoded entry must fit [`Log::large_batch_max`] (512 MiB by default), and an encoded vote
+/// 4096 bytes.
+pub struct LogStore<C, K> {
     pub(super) backend: OpenLog,
     _of: PhantomData<fn() -> (C, K)>,
 }
 
 /// Reads the log concurrently with the writes of its [`LogStore`].
-pub struct LogReader<C, K = Bincode> {
+pub struct LogReader<C, K> {
     reader: Reader,
     _of: PhantomData<fn() -> (C, K)>,
 }
@@ -189,7 +192,7 @@ impl<C: Config, K: Codecs<C>> RaftLogReader<C> for LogReader<C, K> {
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
         let vote = self.reader.vote().map(|bytes| <K as Codec<VoteOf<C>>>::decode(&bytes));
         let vote = vote.transpose().map_err(|e| Error::decode(ValueKind::Vote, e))?;
-        if self.reader.is_vote_confirmed() || !resumes_terms::<C>() {
+        if self.reader.is_vote_confirmed() || !is_alpha::<C>() {
             return Ok(vote);
         }
         // An alpha resumes the term of a node's own committed vote. That leader could have lost its

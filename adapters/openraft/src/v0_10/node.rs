@@ -31,7 +31,7 @@ use openraft::{
 use super::{
     Codecs, Config, LogStore,
     log::{entry_id, log_id},
-    release::resumes_terms,
+    release::is_alpha,
     voters::voter_sets,
 };
 use crate::{
@@ -101,6 +101,9 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     /// `enable_leader_restore` takes effect only after any recovery, and never with an alpha of
     /// openraft. `allow_log_reversion` is on unless `config` sets it.
     ///
+    /// With an alpha, a restart first waits for `election_timeout_max`, so that the node does not
+    /// vote during a lease that it has granted. Stable releases renew the lease by themselves.
+    ///
     /// # Errors
     /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log;
     /// `MachineBehind` if `machine` has lost state that the log no longer covers; `Raft` if
@@ -132,6 +135,9 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
             allow_log_reversion: config.allow_log_reversion.or(Some(true)),
             ..(*config).clone()
         };
+        if is_alpha::<C>() && (start_vote.is_some() || is_recovering) {
+            C::sleep(Duration::from_millis(config.election_timeout_max)).await;
+        }
         let (network, probe_network) = SharedFactory::pair(network);
         let raft = Raft::new(id, Arc::new(adjusted), network, log, machine).await;
         let raft = raft.map_err(Error::raft)?;
@@ -219,7 +225,7 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
 /// Whether a former leader starts an election when it restarts. With an alpha of openraft, it would
 /// resume its term instead, and could then serve stale reads and reuse log ids.
 fn restores_leader<C: Config>(config: &openraft::Config) -> bool {
-    config.enable_leader_restore != Some(false) && !resumes_terms::<C>()
+    config.enable_leader_restore != Some(false) && !is_alpha::<C>()
 }
 
 /// Ensures that the state machine and its snapshot continue the log.

@@ -7,8 +7,9 @@ use super::Config;
 /// Stands in for the type of this name, which only the stable releases have.
 struct AppendError<C>(std::marker::PhantomData<C>);
 
-/// Whether a restarted leader can resume its term. In a stable release it stands for election.
-pub(super) fn resumes_terms<C: Config>() -> bool {
+/// With an alpha, a restarted leader can resume its term, and a restarted follower forgets the lease
+/// that it has granted.
+pub(super) fn is_alpha<C: Config>() -> bool {
     // This import hides the local type if openraft has its own.
     use openraft::raft::*;
     // `VoteRequest` keeps the import in use with an alpha.

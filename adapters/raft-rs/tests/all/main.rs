@@ -14,6 +14,7 @@ mod example;
 mod fixtures;
 mod groups;
 mod groups_crash;
+mod leases;
 #[path = "../../../core/tests/tools/matrix.rs"]
 mod matrix;
 mod memory;
