@@ -129,7 +129,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
     }
 }
 
-/// The default codec of `LogStore`: bincode 1.3 with variable-length integers.
+/// bincode 1.3 with variable-length integers, for the logs that were written with it.
 ///
 /// It is compact but not self-describing. Structs may not gain, lose or reorder fields, and enums
 /// may only gain variants at the end. `skip_serializing_if`, `flatten`, tagged and untagged enums

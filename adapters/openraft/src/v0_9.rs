@@ -27,8 +27,7 @@ use crate::codec::{Codec, LeaderTag};
 
 /// The types of this version with the recommended codec, [`MessagePack`](crate::MessagePack).
 ///
-/// Use these in a new application. The generic types need the same codec, but their defaults
-/// differ.
+/// Use these in a new application. The generic stores have no default codec.
 pub mod message_pack {
     use crate::MessagePack;
 
@@ -80,3 +79,31 @@ impl<N: NodeId + TryFrom<u64> + TryInto<u64>> LeaderTag for CommittedLeaderId<N>
         (tag == 0).then(|| Self::new(term, N::default()))
     }
 }
+
+/// Each store compiles with a codec, and none without.
+///
+/// ```
+/// use hardlog_openraft::{Bincode, v0_9::*};
+/// fn f0<C: Config>(_: LogStore<C, Bincode>) {}
+/// fn f1<C: Config>(_: LogReader<C, Bincode>) {}
+/// fn f2<C: Config>(_: StateMachine<C, (), Bincode>) {}
+/// fn f3<C: Config>(_: SnapshotBuilder<C, (), Bincode>) {}
+/// ```
+/// ```compile_fail
+/// use hardlog_openraft::v0_9::*;
+/// fn f<C: Config>(_: LogStore<C>) {}
+/// ```
+/// ```compile_fail
+/// use hardlog_openraft::v0_9::*;
+/// fn f<C: Config>(_: LogReader<C>) {}
+/// ```
+/// ```compile_fail
+/// use hardlog_openraft::v0_9::*;
+/// fn f<C: Config>(_: StateMachine<C, ()>) {}
+/// ```
+/// ```compile_fail
+/// use hardlog_openraft::v0_9::*;
+/// fn f<C: Config>(_: SnapshotBuilder<C, ()>) {}
+/// ```
+#[cfg(doctest)]
+mod no_default_codec {}

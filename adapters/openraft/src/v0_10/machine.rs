@@ -27,7 +27,7 @@ use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     app::App,
     backend::{Backend, OpenLog, STAGED_SNAPSHOT, must_replace},
-    codec::{self, Bincode, Codec},
+    codec::{self, Codec},
     error::{Error, ValueKind},
     pool::Pool,
 };
@@ -37,7 +37,7 @@ use crate::{
 /// The snapshot data is a [`SnapshotReader`] on the snapshot file. The sender transmits the data
 /// and its [`SnapshotDigest`](crate::SnapshotDigest). The receiver passes both to
 /// [`receive_verified`](super::receive_verified), and the result to `Raft::install_full_snapshot`.
-pub struct StateMachine<C: Config, A, K = Bincode> {
+pub struct StateMachine<C: Config, A, K> {
     backend: OpenLog,
     app: Arc<RwLock<A>>,
     applied: Applied<C>,
@@ -50,7 +50,7 @@ struct Applied<C: Config> {
 }
 
 /// Writes a snapshot of the state as it was when the builder was created.
-pub struct SnapshotBuilder<C: Config, A, K = Bincode> {
+pub struct SnapshotBuilder<C: Config, A, K> {
     backend: OpenLog,
     app: Arc<A>,
     meta: SnapshotMetaOf<C>,

@@ -19,7 +19,7 @@ use openraft09::{
 use super::{Codecs, Config};
 use crate::{
     backend::{OpenLog, READ_MAX, Reader, half_open},
-    codec::{self, Bincode, Codec, LeaderTag},
+    codec::{self, Codec, LeaderTag},
     error::{Error, ValueKind},
     handle::StoreHandle,
     runner::Mode,
@@ -28,9 +28,12 @@ use crate::{
 
 /// The log of one node as openraft's [`RaftLogStorage`]: entries, vote and committed id.
 ///
-/// `K` is the codec. An encoded entry must fit [`Log::large_batch_max`] (512 MiB by default), and
-/// an encoded vote 4096 bytes.
-pub struct LogStore<C, K = Bincode> {
+/// `K` is the codec: [`MessagePack`](crate::MessagePack) for a new log, and otherwise the one that
+/// wrote the log. A program that named none wrote it with [`Bincode`](crate::Bincode).
+///
+/// An encoded entry must fit [`Log::large_batch_max`] (512 MiB by default), and an encoded vote
+/// 4096 bytes.
+pub struct LogStore<C, K> {
     pub(super) backend: OpenLog,
     /// The highest index at which the log may have an uncommitted membership.
     pending_membership: Option<Index>,
@@ -38,7 +41,7 @@ pub struct LogStore<C, K = Bincode> {
 }
 
 /// Reads the log concurrently with the writes of its [`LogStore`].
-pub struct LogReader<C, K = Bincode> {
+pub struct LogReader<C, K> {
     reader: Reader,
     _of: PhantomData<fn() -> (C, K)>,
 }

@@ -30,7 +30,7 @@ use super::{Codecs, Config, LogStore, log::entry_id, transfer};
 use crate::{
     app::App,
     backend::{Backend, MachineHandle, OpenLog, must_replace},
-    codec::{self, Bincode, Codec},
+    codec::{self, Codec},
     digest::SnapshotDigest,
     error::{Error, ValueKind},
     pool::Pool,
@@ -44,7 +44,7 @@ type Fallible<T, C> = Result<T, StorageError<NodeId<C>>>;
 static BUILDER_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// openraft's [`RaftStateMachine`] over an [`App`].
-pub struct StateMachine<C: Config, A, K = Bincode> {
+pub struct StateMachine<C: Config, A, K> {
     backend: MachineHandle,
     app: Arc<RwLock<A>>,
     last: Option<LogId<C::NodeId>>,
@@ -53,7 +53,7 @@ pub struct StateMachine<C: Config, A, K = Bincode> {
 }
 
 /// Writes a snapshot of the state as it was when the builder was created.
-pub struct SnapshotBuilder<C: Config, A, K = Bincode> {
+pub struct SnapshotBuilder<C: Config, A, K> {
     backend: OpenLog,
     /// Released once it is stored, before the snapshot is read into memory.
     app: Option<Arc<A>>,

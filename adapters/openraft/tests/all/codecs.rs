@@ -106,15 +106,15 @@ fn a_deeply_nested_command_that_passes_the_check_can_be_appended() {
 fn bincode_rejects_unsupported_serde_shapes_before_they_are_written() {
     for command in commands() {
         let disk = SimFs::new(1);
-        assert!(LogStore::<C>::check(&command).is_err());
+        assert!(LogStore::<C, Bincode>::check(&command).is_err());
         let error = append::<Bincode>(&disk, &command).unwrap_err();
         assert!(error.to_string().contains("MessagePack"), "{error}");
         assert_eq!(open(&disk).last_id(), None);
 
-        assert!(v0_9::LogStore::<Config09>::check(&command).is_err());
+        assert!(v0_9::LogStore::<Config09, Bincode>::check(&command).is_err());
         let payload = openraft09::EntryPayload::Normal(command);
         let entry = openraft09::Entry { log_id: openraft09::LogId::default(), payload };
-        assert!(v0_9::LogStore::<Config09>::encode(&entry).is_err());
+        assert!(v0_9::LogStore::<Config09, Bincode>::encode(&entry).is_err());
         v0_9::LogStore::<Config09, MessagePack>::encode(&entry).unwrap();
     }
 }
@@ -287,8 +287,8 @@ fn a_command_that_the_codec_would_change_fails_the_check_and_a_migration() {
         append::<Bincode>(&disk, &command).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let targets = ["0.10", "0.9"].map(|name| dir.path().join(name));
-        let mut old = LogStore::<C>::inline(open(&disk.kill_image()));
-        let mut old_09 = v0_9::LogStore::<Config09>::inline(open(&disk));
+        let mut old = LogStore::<C, Bincode>::inline(open(&disk.kill_image()));
+        let mut old_09 = v0_9::LogStore::<Config09, Bincode>::inline(open(&disk));
         let results = [
             now(LogStore::<C, Json>::migrate(&mut old, &targets[0], options())),
             now(v0_9::LogStore::<_, Json>::migrate(&mut old_09, &targets[1], options())),

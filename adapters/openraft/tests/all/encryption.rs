@@ -27,7 +27,7 @@ fn options(keys: &[u8]) -> Options {
     options.keys(keys.iter().map(|byte| MasterKey::new([*byte; 32])))
 }
 
-fn open(dir: &Path, keys: &[u8]) -> (LogStore<C>, StateMachine<C, Lines>) {
+fn open(dir: &Path, keys: &[u8]) -> (LogStore<C, Bincode>, StateMachine<C, Lines, Bincode>) {
     let store = LogStore::inline(open_log(dir, options(keys)).unwrap().0);
     let machine = StateMachine::open(&store, Lines::default()).unwrap();
     (store, machine)

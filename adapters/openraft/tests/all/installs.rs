@@ -11,7 +11,7 @@ use hardlog::{
     Options,
     fs::sim::{Model, Rng, SimFs},
 };
-use hardlog_openraft::{App, open_log, v0_9, v0_10};
+use hardlog_openraft::{App, Bincode, open_log, v0_9, v0_10};
 use openraft::{
     RaftSnapshotBuilder as _,
     storage::{RaftLogStorage as _, RaftStateMachine as _},
@@ -30,8 +30,8 @@ use crate::{
     power_cuts::open,
 };
 
-type Store = v0_9::LogStore<Config09>;
-type Machine = v0_9::StateMachine<Config09, Lines>;
+type Store = v0_9::LogStore<Config09, Bincode>;
+type Machine = v0_9::StateMachine<Config09, Lines, Bincode>;
 
 /// The follower's last entry, which is committed, and the last entry of the leader's snapshot.
 const FOLLOWER_LAST: u64 = 5;
@@ -217,13 +217,13 @@ impl<L: openraft::vote::RaftCommittedLeaderId> App<Line<L>, usize> for Slow {
 
 #[tokio::test]
 async fn a_snapshot_that_is_being_written_while_a_newer_one_is_installed_is_not_marked() {
-    type Machine = v0_10::StateMachine<Advanced, Slow>;
+    type Machine = v0_10::StateMachine<Advanced, Slow, Bincode>;
     let dir = tempfile::tempdir().unwrap();
     let start = |name: &str, app| {
         let options = Options::new().create_if_missing(true);
         // Unlike `Log::open`, this waits for the worker that releases a dropped store.
         let (log, _) = open_log(dir.path().join(name), options).unwrap();
-        let store = v0_10::LogStore::<Advanced>::new(log);
+        let store = v0_10::LogStore::<Advanced, Bincode>::new(log);
         let machine = Machine::open(&store, app).unwrap();
         (store, machine)
     };

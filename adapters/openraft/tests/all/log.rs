@@ -42,17 +42,17 @@ fn entries(range: std::ops::Range<u64>, term: u64) -> Vec<EntryOf<C>> {
 }
 
 /// Appends without waiting. The returned channel receives the result of the sync.
-fn append(store: &mut LogStore<C>, entries: Vec<EntryOf<C>>) -> io::Result<SyncResult> {
+fn append(store: &mut LogStore<C, Bincode>, entries: Vec<EntryOf<C>>) -> io::Result<SyncResult> {
     let (synced, durable) = C::oneshot();
     now(store.append(entries, IOFlushed::signal(synced)))?;
     Ok(durable)
 }
 
-fn read(store: &mut LogStore<C>) -> io::Result<Vec<EntryOf<C>>> {
+fn read(store: &mut LogStore<C, Bincode>) -> io::Result<Vec<EntryOf<C>>> {
     now(async { store.get_log_reader().await.try_get_log_entries(..).await })
 }
 
-fn state(store: &mut LogStore<C>) -> (Option<LogIdOf<C>>, Option<LogIdOf<C>>) {
+fn state(store: &mut LogStore<C, Bincode>) -> (Option<LogIdOf<C>>, Option<LogIdOf<C>>) {
     let state = now(store.get_log_state()).unwrap();
     (state.last_purged_log_id, state.last_log_id)
 }
@@ -78,8 +78,8 @@ fn append_returns_when_readable_and_calls_back_when_durable() {
     let disk = SimFs::new(1);
     let log = open(&disk);
     let syncer = log.syncer();
-    let mut store = LogStore::<C>::new(log);
-    let mut reader: LogReader<C> = now(store.get_log_reader());
+    let mut store = LogStore::<C, Bincode>::new(log);
+    let mut reader: LogReader<C, Bincode> = now(store.get_log_reader());
     let mut synced = append(&mut store, entries(0..3, 1)).unwrap();
 
     assert_eq!(now(reader.try_get_log_entries(0..10)).unwrap(), entries(0..3, 1));
@@ -96,7 +96,7 @@ fn a_failed_sync_is_reported_to_the_append_callback() {
     let disk = SimFs::new(2);
     let log = open(&disk);
     let syncer = log.syncer();
-    let mut store = LogStore::<C>::new(log);
+    let mut store = LogStore::<C, Bincode>::new(log);
     let mut synced = append(&mut store, entries(0..3, 1)).unwrap();
     let first = disk.count(Call::Sync);
     disk.inject(Fault::from_then_on(When::Kind(Call::Sync, first), Effect::Fail(EIO)));
@@ -115,7 +115,7 @@ fn a_failed_sync_is_reported_to_the_append_callback() {
 async fn votes_and_appends_become_durable_in_call_order() {
     let disk = SimFs::new(3);
     let (log, _) = Log::open_on(Arc::new(disk.clone()), options().background(true)).unwrap();
-    let mut store = LogStore::<C>::new(log);
+    let mut store = LogStore::<C, Bincode>::new(log);
     for round in 0..20 {
         let mut synced = Vec::new();
         for index in round * 10..round * 10 + 10 {
@@ -142,7 +142,7 @@ async fn votes_and_appends_become_durable_in_call_order() {
 #[test]
 fn a_purge_past_the_end_advances_the_log_and_survives_a_restart() {
     let disk = SimFs::new(4);
-    let mut store = LogStore::<C>::inline(open(&disk));
+    let mut store = LogStore::<C, Bincode>::inline(open(&disk));
     append(&mut store, entries(0..5, 1)).unwrap();
     now(store.purge(id(3, 7, 20))).unwrap();
     assert_eq!(state(&mut store), (Some(id(3, 7, 20)), Some(id(3, 7, 20))));
@@ -155,14 +155,14 @@ fn a_purge_past_the_end_advances_the_log_and_survives_a_restart() {
     assert!(matches!(typed(gap), Error::Log(hardlog::Error::Invalid(_))));
     append(&mut store, entries(21..23, 3)).unwrap();
     drop(store);
-    let mut store = LogStore::<C>::inline(open(&disk));
+    let mut store = LogStore::<C, Bincode>::inline(open(&disk));
     assert_eq!(state(&mut store), (Some(id(3, 7, 20)), Some(id(3, 1, 22))));
     assert_eq!(read(&mut store).unwrap(), entries(21..23, 3));
 }
 
 #[test]
 fn a_purge_with_a_conflicting_id_also_removes_later_entries() {
-    let mut store = LogStore::<C>::inline(open(&SimFs::new(5)));
+    let mut store = LogStore::<C, Bincode>::inline(open(&SimFs::new(5)));
     append(&mut store, entries(0..9, 1)).unwrap();
     now(store.purge(id(2, 1, 4))).unwrap();
     assert_eq!(state(&mut store), (Some(id(2, 1, 4)), Some(id(2, 1, 4))));
@@ -176,7 +176,7 @@ fn a_purge_with_a_conflicting_id_also_removes_later_entries() {
 #[test]
 fn a_conflicting_tail_is_truncated_and_replaced() {
     let disk = SimFs::new(6);
-    let mut store = LogStore::<C>::inline(open(&disk));
+    let mut store = LogStore::<C, Bincode>::inline(open(&disk));
     append(&mut store, entries(0..9, 1)).unwrap();
     let (reader, vote) = (now(store.get_log_reader()), VoteOf::<C>::new(2, 1));
     now(store.truncate_after(Some(id(1, 1, 4)))).unwrap();
@@ -200,7 +200,7 @@ async fn large_appends_are_split_and_an_entry_above_batch_max_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options::new().segment_size(1 << 20).batch_max(512 << 10);
     let mut store =
-        LogStore::<C>::new(Log::create(dir.path().join("log"), options.clone()).unwrap());
+        LogStore::<C, Bincode>::new(Log::create(dir.path().join("log"), options.clone()).unwrap());
     let line = |index, len| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(len));
     let big: Vec<_> = (0..10).map(|index| line(index, 200_000)).collect();
     let (sender, synced) = C::oneshot();
@@ -211,13 +211,13 @@ async fn large_appends_are_split_and_an_entry_above_batch_max_is_rejected() {
     drop(store);
 
     let (log, _) = hardlog_openraft::open_log(dir.path().join("log"), options).unwrap();
-    let mut reader = LogStore::<C>::new(log).get_log_reader().await;
+    let mut reader = LogStore::<C, Bincode>::new(log).get_log_reader().await;
     assert_eq!(reader.try_get_log_entries(..).await.unwrap(), big);
 }
 
 #[test]
 fn only_limited_reads_stop_at_the_size_limit() {
-    let mut store = LogStore::<C>::inline(
+    let mut store = LogStore::<C, Bincode>::inline(
         Log::create_on(Arc::new(SimFs::new(8)), options().segment_size(16 << 20)).unwrap(),
     );
     let line = |index| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(1 << 20));
@@ -234,7 +234,7 @@ fn only_limited_reads_stop_at_the_size_limit() {
 #[test]
 fn the_committed_id_survives_a_restart_and_can_be_cleared() {
     let disk = SimFs::new(9);
-    let mut store = LogStore::<C>::inline(open(&disk));
+    let mut store = LogStore::<C, Bincode>::inline(open(&disk));
     assert_eq!(now(store.read_committed()).unwrap(), None);
     for committed in [Some(id(1, 2, 0)), Some(id(2, 3, 9)), None] {
         now(store.save_committed(committed)).unwrap();
@@ -255,16 +255,17 @@ fn a_committed_id_whose_entry_a_repair_has_dropped_or_replaced_is_not_reported()
     ];
     for (tail, expected) in cases {
         let disk = SimFs::new(9);
-        let mut store = LogStore::<C>::inline(open(&disk));
+        let mut store = LogStore::<C, Bincode>::inline(open(&disk));
         append(&mut store, [entries(0..3, 1), entries(3..6, 2)].concat()).unwrap();
         now(store.save_committed(Some(committed))).unwrap();
         drop(store);
         // Like a repair, this changes the entries and leaves the slots as they are.
         let mut log = open(&disk);
         log.trim_tail(3).unwrap();
-        let tail: Vec<_> = tail.iter().map(|it| LogStore::<C>::encode(it).unwrap()).collect();
+        let tail: Vec<_> =
+            tail.iter().map(|it| LogStore::<C, Bincode>::encode(it).unwrap()).collect();
         log.append(&tail).unwrap();
-        let mut store = LogStore::<C>::inline(log);
+        let mut store = LogStore::<C, Bincode>::inline(log);
         assert_eq!(now(store.read_committed()).unwrap(), expected);
         if expected.is_some() {
             now(store.purge(id(2, 1, 7))).unwrap();
@@ -274,7 +275,7 @@ fn a_committed_id_whose_entry_a_repair_has_dropped_or_replaced_is_not_reported()
 }
 
 /// A log that contains the given raw payload and metadata slots.
-fn log_with_raw(entry: &[u8], slots: &[(u64, Class, &[u8])]) -> LogStore<C> {
+fn log_with_raw(entry: &[u8], slots: &[(u64, Class, &[u8])]) -> LogStore<C, Bincode> {
     let mut log = open(&SimFs::new(10));
     let id = EntryId { index: 1, term: 1, tag: 1 };
     log.append(&[Stored { id, payload: entry.to_vec().into() }]).unwrap();
@@ -333,10 +334,10 @@ fn leader_ids_fit_the_header_or_are_refused() {
 
     // Writes with one type configuration and reads with another.
     let disk = SimFs::new(12);
-    let mut store = LogStore::<C>::inline(open(&disk));
+    let mut store = LogStore::<C, Bincode>::inline(open(&disk));
     append(&mut store, entries(0..1, 1)).unwrap();
     drop(store);
-    let mut store = LogStore::<Standard>::inline(open(&disk));
+    let mut store = LogStore::<Standard, Bincode>::inline(open(&disk));
     let refused = typed(now(store.get_log_state()));
     assert!(matches!(refused, Error::Leader { index: 0 }), "{refused:?}");
 }

@@ -14,7 +14,7 @@ use hardlog::{
         sim::{Model, Rng, SimFs},
     },
 };
-use hardlog_openraft::{Error, ValueKind, v0_9, v0_10};
+use hardlog_openraft::{Bincode, Error, ValueKind, v0_9, v0_10};
 use openraft::{
     RaftSnapshotBuilder,
     storage::{RaftStateMachine, SnapshotMeta},
@@ -29,10 +29,10 @@ use crate::{
 };
 
 type C = Advanced;
-type Machine = v0_10::StateMachine<C, Lines>;
+type Machine = v0_10::StateMachine<C, Lines, Bincode>;
 
 /// Opens the log and the state machine, as a starting node does.
-fn started(disk: &SimFs) -> (v0_10::LogStore<C>, Machine) {
+fn started(disk: &SimFs) -> (v0_10::LogStore<C, Bincode>, Machine) {
     let store = v0_10::LogStore::inline(open(disk));
     let machine = Machine::open(&store, Lines::default()).unwrap();
     (store, machine)
@@ -111,8 +111,7 @@ fn a_received_snapshot_is_installed_atomically() {
     let files = follower.snapshots();
     let mut sent = snapshot.snapshot;
     let cut = crash_images_of(&disk, 4, || {
-        let received =
-            v0_10::receive::<C, hardlog_openraft::Bincode>(&files, &snapshot.meta, &mut sent);
+        let received = v0_10::receive::<C, Bincode>(&files, &snapshot.meta, &mut sent);
         now(follower.install_snapshot(&snapshot.meta, received.unwrap())).unwrap();
     });
     check(&cut, [(None, 0), (Some(49), 50)]);
@@ -180,8 +179,7 @@ fn metadata_and_states_that_do_not_decode_are_typed_errors_and_never_marked() {
     let (_store, mut machine) = started(&SimFs::new(7));
     let meta = SnapshotMeta { last_log_id: Some(id(1, 1, 4)), ..SnapshotMeta::default() };
     let mut bytes: &[u8] = &[0xFF];
-    let received =
-        v0_10::receive::<C, hardlog_openraft::Bincode>(&machine.snapshots(), &meta, &mut bytes);
+    let received = v0_10::receive::<C, Bincode>(&machine.snapshots(), &meta, &mut bytes);
     assert!(now(machine.install_snapshot(&meta, received.unwrap())).is_err());
     assert!(now(machine.get_current_snapshot()).unwrap().is_none());
     assert_eq!(applied(&mut machine), (None, 0));
@@ -189,9 +187,9 @@ fn metadata_and_states_that_do_not_decode_are_typed_errors_and_never_marked() {
 
 #[test]
 fn openraft_0_9_stores_and_installs_snapshots_atomically() {
-    type Machine = v0_9::StateMachine<Config09, Lines>;
+    type Machine = v0_9::StateMachine<Config09, Lines, Bincode>;
     let started = |disk: &SimFs| {
-        let store = v0_9::LogStore::<Config09>::inline(open(disk));
+        let store = v0_9::LogStore::<Config09, Bincode>::inline(open(disk));
         let machine = Machine::open(&store, Lines::default()).unwrap();
         (store, machine)
     };
@@ -245,7 +243,7 @@ fn a_corrupt_snapshot_is_not_replaced_by_one_of_dropped_entries() {
         }
         let disk = disk.kill_image();
         disk.flip_bit(Dir::Snapshots, &hardlog::layout::snapshot_name(9, 2), 20, 3);
-        let store = v0_10::LogStore::<C>::inline(open(&disk));
+        let store = v0_10::LogStore::<C, Bincode>::inline(open(&disk));
         let machine = Machine::open(&store, Lines::default());
         assert_eq!(machine.ok().and_then(|mut machine| applied(&mut machine).0), restored);
     }
@@ -286,13 +284,14 @@ fn a_log_that_ends_in_a_later_term_continues_after_an_installed_snapshot() {
     use openraft::storage::{IOFlushed, RaftLogStorage};
 
     let last = id(2, 2, 20);
-    let last_id = |store: &mut v0_10::LogStore<C>| now(store.get_log_state()).unwrap().last_log_id;
+    let last_id =
+        |store: &mut v0_10::LogStore<C, Bincode>| now(store.get_log_state()).unwrap().last_log_id;
     let disk = SimFs::new(1);
     let (mut store, mut machine) = started(&disk);
     now(store.append([entry(1, 1, 0), entry(3, 3, 1)], IOFlushed::noop())).unwrap();
     let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
     let files = machine.snapshots();
-    let received = v0_10::receive::<C, hardlog_openraft::Bincode>(&files, &meta, &mut &b""[..]);
+    let received = v0_10::receive::<C, Bincode>(&files, &meta, &mut &b""[..]);
     let images = crash_images_of(&disk, 1, || {
         now(machine.install_snapshot(&meta, received.unwrap())).unwrap();
         now(store.purge(last)).unwrap();
@@ -316,7 +315,7 @@ fn an_append_after_a_missed_purge_lets_the_next_start_repeat_it() {
     use openraft::storage::{IOFlushed, RaftLogStorage};
 
     let disk = SimFs::new(1);
-    let start = || v0_10::LogStore::<C>::inline(open(&disk));
+    let start = || v0_10::LogStore::<C, Bincode>::inline(open(&disk));
     let mut store = start();
     now(store.append([entry(1, 1, 0), entry(3, 3, 1)], IOFlushed::noop())).unwrap();
     now(store.save_committed(Some(id(1, 1, 0)))).unwrap();

@@ -1,7 +1,7 @@
 //! Random sequences of log store calls, with a power cut at every mutating disk operation.
 
 use hardlog_effort::payloads::Payloads;
-use hardlog_openraft::v0_10::LogStore;
+use hardlog_openraft::{Bincode, v0_10::LogStore};
 use openraft::{
     entry::RaftEntry,
     storage::{IOFlushed, RaftLogStorage},
@@ -21,7 +21,7 @@ type C = Advanced;
 /// if a power cut violates a guarantee.
 fn run_random_calls(seed: u64, calls: u64) -> usize {
     let (mut cuts, log) = PowerCuts::new(seed);
-    let mut store = LogStore::<C>::inline(log);
+    let mut store = LogStore::<C, Bincode>::inline(log);
     let mut term = 1;
     let payloads = Payloads::new(seed);
     for call in 0..calls {

@@ -3,7 +3,7 @@
 
 #![deny(deprecated)]
 
-use hardlog_openraft::{hardlog::Lack, v0_9, v0_10};
+use hardlog_openraft::{Bincode, hardlog::Lack, v0_9, v0_10};
 
 use crate::app::{Advanced, Config09};
 
@@ -17,8 +17,8 @@ mod paths {
     };
 }
 
-const _: fn(&v0_9::LogStore<Config09>) -> Vec<Lack> = v0_9::LogStore::lacks;
-const _: fn(&v0_10::LogStore<Advanced>) -> Vec<Lack> = v0_10::LogStore::lacks;
+const _: fn(&v0_9::LogStore<Config09, Bincode>) -> Vec<Lack> = v0_9::LogStore::lacks;
+const _: fn(&v0_10::LogStore<Advanced, Bincode>) -> Vec<Lack> = v0_10::LogStore::lacks;
 
 /// Applications can implement the traits through their released paths.
 mod traits {
@@ -77,7 +77,7 @@ mod auto_traits {
 
     use crate::app::{Advanced, Config09, Lines};
 
-    type Machine = v0_10::StateMachine<Advanced, Lines>;
+    type Machine = v0_10::StateMachine<Advanced, Lines, Bincode>;
 
     const fn is_sync<T: Send + Sync + Unpin>() {}
     const fn has_all<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
@@ -85,10 +85,17 @@ mod auto_traits {
     const _: () = {
         has_all::<(Bincode, MessagePack, SnapshotDigest, ValueKind)>();
         is_sync::<(Error, SharedLog)>();
-        is_sync::<(v0_9::LogStore<Config09>, v0_9::LogReader<Config09>, v0_9::Node<Config09>)>();
-        is_sync::<(v0_9::StateMachine<Config09, Lines>, v0_9::SnapshotBuilder<Config09, Lines>)>();
-        is_sync::<(v0_10::LogStore<Advanced>, v0_10::LogReader<Advanced>)>();
-        is_sync::<(Machine, v0_10::SnapshotBuilder<Advanced, Lines>)>();
+        is_sync::<(
+            v0_9::LogStore<Config09, Bincode>,
+            v0_9::LogReader<Config09, Bincode>,
+            v0_9::Node<Config09>,
+        )>();
+        is_sync::<(
+            v0_9::StateMachine<Config09, Lines, Bincode>,
+            v0_9::SnapshotBuilder<Config09, Lines, Bincode>,
+        )>();
+        is_sync::<(v0_10::LogStore<Advanced, Bincode>, v0_10::LogReader<Advanced, Bincode>)>();
+        is_sync::<(Machine, v0_10::SnapshotBuilder<Advanced, Lines, Bincode>)>();
         is_sync::<v0_10::Node<Advanced, Machine>>();
     };
 }

@@ -4,7 +4,7 @@ use std::io::Cursor;
 
 use futures_util::stream;
 use hardlog::{EntryId, Index, fs::sim::SimFs};
-use hardlog_openraft::{v0_9, v0_10};
+use hardlog_openraft::{Bincode, v0_9, v0_10};
 use openraft::{
     RaftLogReader as _, RaftSnapshotBuilder as _,
     entry::RaftEntry,
@@ -36,8 +36,8 @@ const fn leader(term: u64) -> u64 {
 }
 
 struct Follower10 {
-    store: v0_10::LogStore<Advanced>,
-    machine: v0_10::StateMachine<Advanced, Lines>,
+    store: v0_10::LogStore<Advanced, Bincode>,
+    machine: v0_10::StateMachine<Advanced, Lines, Bincode>,
     marked: Option<EntryId>,
 }
 
@@ -121,8 +121,8 @@ impl Client for Follower10 {
 }
 
 struct Follower9 {
-    store: v0_9::LogStore<Config09>,
-    machine: v0_9::StateMachine<Config09, Lines>,
+    store: v0_9::LogStore<Config09, Bincode>,
+    machine: v0_9::StateMachine<Config09, Lines, Bincode>,
     marked: Option<EntryId>,
 }
 

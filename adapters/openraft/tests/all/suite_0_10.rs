@@ -32,12 +32,13 @@ use crate::{
 /// Creates a new directory for each case.
 struct OnDisk;
 
-type Machine<C> = StateMachine<C, Lines>;
+type Machine<C> = StateMachine<C, Lines, Bincode>;
 
-impl StoreBuilder<Advanced, LogStore<Advanced>, Machine<Advanced>, TempDir> for OnDisk {
+impl StoreBuilder<Advanced, LogStore<Advanced, Bincode>, Machine<Advanced>, TempDir> for OnDisk {
     async fn build(
         &self,
-    ) -> Result<(TempDir, LogStore<Advanced>, Machine<Advanced>), StorageError<Advanced>> {
+    ) -> Result<(TempDir, LogStore<Advanced, Bincode>, Machine<Advanced>), StorageError<Advanced>>
+    {
         let dir = tempfile::tempdir().unwrap();
         let options = Options::new().segment_size(1 << 20);
         let store = LogStore::new(Log::create(dir.path().join("log"), options).unwrap());
@@ -52,10 +53,10 @@ async fn the_suite_passes_on_a_real_disk() {
     Suite::test_all(OnDisk).await.unwrap();
 }
 
-impl StoreBuilder<Advanced, LogStore<Advanced>, Machine<Advanced>> for InGroups {
+impl StoreBuilder<Advanced, LogStore<Advanced, Bincode>, Machine<Advanced>> for InGroups {
     async fn build(
         &self,
-    ) -> Result<((), LogStore<Advanced>, Machine<Advanced>), StorageError<Advanced>> {
+    ) -> Result<((), LogStore<Advanced, Bincode>, Machine<Advanced>), StorageError<Advanced>> {
         let store = LogStore::new(self.next());
         let machine = StateMachine::open(&store, Lines::default()).unwrap();
         Ok(((), store, machine))
@@ -97,7 +98,7 @@ impl StoreBuilder<Standard, PowerCutStore, Machine<Standard>> for PowerCutBuilde
         // The state machine gets a separate disk, because the suite applies entries that it never
         // appended to `store`.
         let disk = hardlog::fs::sim::SimFs::new(seed);
-        let machine_store = LogStore::<Standard>::inline(open(&disk));
+        let machine_store = LogStore::<Standard, Bincode>::inline(open(&disk));
         Ok(((), store, StateMachine::open(&machine_store, Lines::default()).unwrap()))
     }
 }
@@ -107,14 +108,14 @@ impl StoreBuilder<Standard, PowerCutStore, Machine<Standard>> for PowerCutBuilde
 /// that the log has lost nothing durable. After a call, it may continue on a reopened log.
 struct PowerCutStore {
     cuts: PowerCuts,
-    store: Option<LogStore<Standard>>,
+    store: Option<LogStore<Standard, Bincode>>,
     /// Replaced after each reopen, because the suite expects its readers to stay valid.
-    reader: Arc<Mutex<LogReader<Standard>>>,
+    reader: Arc<Mutex<LogReader<Standard, Bincode>>>,
     checked_images: Arc<AtomicU64>,
 }
 
 /// A reader that always uses the most recently opened log.
-struct PowerCutReader(Arc<Mutex<LogReader<Standard>>>);
+struct PowerCutReader(Arc<Mutex<LogReader<Standard, Bincode>>>);
 
 impl PowerCutStore {
     async fn new(cuts: PowerCuts, log: Log, checked_images: Arc<AtomicU64>) -> Self {
@@ -124,7 +125,7 @@ impl PowerCutStore {
     }
 
     /// Starts to capture crash images, and returns the store on which to make the writing call.
-    fn start_capturing(&mut self) -> &mut LogStore<Standard> {
+    fn start_capturing(&mut self) -> &mut LogStore<Standard, Bincode> {
         self.cuts.arm();
         self.store.as_mut().unwrap()
     }

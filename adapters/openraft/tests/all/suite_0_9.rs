@@ -10,7 +10,10 @@ use std::{
 };
 
 use hardlog::{Log, Options};
-use hardlog_openraft::v0_9::{LogReader, LogStore, StateMachine};
+use hardlog_openraft::{
+    Bincode,
+    v0_9::{LogReader, LogStore, StateMachine},
+};
 use openraft09::{
     Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote,
     storage::{LogFlushed, RaftLogStorage},
@@ -29,10 +32,18 @@ type Fallible<T> = Result<T, StorageError<u64>>;
 /// Creates a new directory for each case.
 struct OnDisk;
 
-impl StoreBuilder<Config09, LogStore<Config09>, StateMachine<Config09, Lines>, TempDir> for OnDisk {
+impl
+    StoreBuilder<
+        Config09,
+        LogStore<Config09, Bincode>,
+        StateMachine<Config09, Lines, Bincode>,
+        TempDir,
+    > for OnDisk
+{
     async fn build(
         &self,
-    ) -> Fallible<(TempDir, LogStore<Config09>, StateMachine<Config09, Lines>)> {
+    ) -> Fallible<(TempDir, LogStore<Config09, Bincode>, StateMachine<Config09, Lines, Bincode>)>
+    {
         let dir = tempfile::tempdir().unwrap();
         let options = Options::new().segment_size(1 << 20);
         let store = LogStore::new(Log::create(dir.path().join("log"), options).unwrap());
@@ -46,8 +57,12 @@ fn the_suite_passes_on_a_real_disk() {
     Suite::test_all(OnDisk).unwrap();
 }
 
-impl StoreBuilder<Config09, LogStore<Config09>, StateMachine<Config09, Lines>> for InGroups {
-    async fn build(&self) -> Fallible<((), LogStore<Config09>, StateMachine<Config09, Lines>)> {
+impl StoreBuilder<Config09, LogStore<Config09, Bincode>, StateMachine<Config09, Lines, Bincode>>
+    for InGroups
+{
+    async fn build(
+        &self,
+    ) -> Fallible<((), LogStore<Config09, Bincode>, StateMachine<Config09, Lines, Bincode>)> {
         let store = LogStore::new(self.next());
         let machine = StateMachine::open(&store, Lines::default()).unwrap();
         Ok(((), store, machine))
@@ -79,15 +94,17 @@ fn the_suite_passes_with_a_power_cut_at_every_disk_operation() {
     assert!(checked_images > 2000, "only {checked_images} states were compared");
 }
 
-impl StoreBuilder<Config09, PowerCutStore, StateMachine<Config09, Lines>> for PowerCutBuilder {
-    async fn build(&self) -> Fallible<((), PowerCutStore, StateMachine<Config09, Lines>)> {
+impl StoreBuilder<Config09, PowerCutStore, StateMachine<Config09, Lines, Bincode>>
+    for PowerCutBuilder
+{
+    async fn build(&self) -> Fallible<((), PowerCutStore, StateMachine<Config09, Lines, Bincode>)> {
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
         let (cuts, log) = PowerCuts::new(seed);
         let store = PowerCutStore::new(cuts, log, Arc::clone(&self.checked_images)).await;
         // The state machine gets a separate disk, because the suite applies entries that it never
         // appended to `store`.
         let disk = hardlog::fs::sim::SimFs::new(seed);
-        let machine_store = LogStore::<Config09>::inline(open(&disk));
+        let machine_store = LogStore::<Config09, Bincode>::inline(open(&disk));
         Ok(((), store, StateMachine::open(&machine_store, Lines::default()).unwrap()))
     }
 }
@@ -97,14 +114,14 @@ impl StoreBuilder<Config09, PowerCutStore, StateMachine<Config09, Lines>> for Po
 /// that the log has lost nothing durable. After a call, it may continue on a reopened log.
 struct PowerCutStore {
     cuts: PowerCuts,
-    store: Option<LogStore<Config09>>,
+    store: Option<LogStore<Config09, Bincode>>,
     /// Replaced after each reopen, because the suite expects its readers to stay valid.
-    reader: Arc<Mutex<LogReader<Config09>>>,
+    reader: Arc<Mutex<LogReader<Config09, Bincode>>>,
     checked_images: Arc<AtomicU64>,
 }
 
 /// A reader that always uses the most recently opened log.
-struct PowerCutReader(Arc<Mutex<LogReader<Config09>>>);
+struct PowerCutReader(Arc<Mutex<LogReader<Config09, Bincode>>>);
 
 impl PowerCutStore {
     async fn new(cuts: PowerCuts, log: Log, checked_images: Arc<AtomicU64>) -> Self {
@@ -114,7 +131,7 @@ impl PowerCutStore {
     }
 
     /// Starts to capture crash images, and returns the store on which to make the writing call.
-    fn start_capturing(&mut self) -> &mut LogStore<Config09> {
+    fn start_capturing(&mut self) -> &mut LogStore<Config09, Bincode> {
         self.cuts.arm();
         self.store.as_mut().unwrap()
     }

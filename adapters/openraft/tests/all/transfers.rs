@@ -16,7 +16,7 @@ use crate::{
     power_cuts::open,
 };
 
-fn machine(disk: &SimFs) -> v0_10::StateMachine<C, Lines> {
+fn machine(disk: &SimFs) -> v0_10::StateMachine<C, Lines, Bincode> {
     v0_10::StateMachine::open(&v0_10::LogStore::inline(open(disk)), Lines::default()).unwrap()
 }
 
@@ -109,7 +109,8 @@ fn an_abandoned_unverified_transfer_does_not_block_its_retry() {
 #[test]
 fn openraft_0_9_verifies_the_digest_in_the_snapshot_id() {
     let machine = |disk: &SimFs, notes| {
-        v0_9::StateMachine::open(&v0_9::LogStore::<Config09>::inline(open(disk)), notes).unwrap()
+        v0_9::StateMachine::open(&v0_9::LogStore::<Config09, Bincode>::inline(open(disk)), notes)
+            .unwrap()
     };
     let mut leader = machine(&SimFs::new(1), Lines(vec!["line".to_owned(); 100]));
     let built = now(now(leader.get_snapshot_builder()).build_snapshot()).unwrap();

@@ -11,7 +11,7 @@ use std::{
 use futures_util::{FutureExt, future::join_all};
 use hardlog::{Groups, Options, fs::sim::SimFs};
 use hardlog_openraft::{
-    App,
+    App, Bincode,
     v0_10::{LogStore, StateMachine},
 };
 use openraft::{
@@ -56,12 +56,12 @@ fn directory(disk: &SimFs) -> Groups {
     .unwrap()
 }
 
-async fn snapshot(store: LogStore<C>, app: Blocked) -> Result<()> {
+async fn snapshot(store: LogStore<C, Bincode>, app: Blocked) -> Result<()> {
     StateMachine::open(&store, app)?.get_snapshot_builder().await.build_snapshot().await.map(drop)
 }
 
 /// Appends more than one batch.
-async fn append_large(mut store: LogStore<C>) {
+async fn append_large(mut store: LogStore<C, Bincode>) {
     let entries = [1, 2].map(|index| EntryOf::<C>::new_normal(id(1, 1, index), "x".repeat(9000)));
     store.blocking_append(entries).await.unwrap();
 }

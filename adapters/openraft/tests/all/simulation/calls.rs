@@ -23,7 +23,7 @@ enum Call {
     Purge(LogId),
 }
 
-fn open(disk: &SimFs) -> LogStore<C> {
+fn open(disk: &SimFs) -> LogStore<C, hardlog_openraft::Bincode> {
     LogStore::inline(Log::open_on(Arc::new(disk.clone()), options()).unwrap().0)
 }
 
