@@ -94,6 +94,8 @@ class Node:
             return
         self.inbox = queue.Queue()
         command = [self.cluster.program, str(self.number), self.dir]
+        if self.process is None:
+            command.append("--new-member")
         with self.errors.open("a") as errors:
             pipe = subprocess.PIPE
             self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=errors)

@@ -2,7 +2,7 @@
 //!
 //! Keep its functions, and replace `Counter` and `main` with your service and event loop.
 
-use hardlog_raft_rs::hardlog::Options;
+use hardlog_raft_rs::hardlog::{Log, Options};
 use hardlog_raft_rs::protobuf::{self, Message as _};
 use hardlog_raft_rs::raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType, Message};
 use hardlog_raft_rs::raft::{Config, INVALID_ID, StateRole};
@@ -31,10 +31,9 @@ pub(crate) trait Service {
 }
 
 /// Run once for each founding member, never at a restart. A member that joins later only creates
-/// its log. If the call is interrupted, repeat it.
+/// its log. If the call is interrupted, delete the directory and repeat it.
 fn init(dir: &Path) -> Result {
-    let (log, _report) = open_log(dir, Options::new().create_if_missing(true))?;
-    let mut storage = LogStorage::new(log)?;
+    let mut storage = LogStorage::new(Log::create(dir, Options::new())?)?;
     storage.bootstrap(([1, 2, 3], []))?; // voters and learners
     Ok(storage.close()?)
 }

@@ -15,7 +15,6 @@
 //! [plain]: #further-reading
 //! [fork]: #further-reading
 //! [counter]: #further-reading
-//! [no-init]: #further-reading
 //! [lease]: #further-reading
 //! [assumes]: #further-reading
 //! [shards]: #further-reading

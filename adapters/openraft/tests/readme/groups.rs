@@ -6,9 +6,9 @@ use hardlog_openraft::{Error, open_groups};
 
 type Stores<C> = Vec<LogStore<C>>;
 
-/// Run once for a new node, and again if it is interrupted. It fails if the groups exist.
+/// Run once for a new member, from a separate command. Never call it because the log is missing.
 fn init(dir: &Path, keys: &[u64]) -> hardlog::Result<()> {
-    let (groups, _report) = open_groups(dir, Options::new().create_if_missing(true))?;
+    let groups = Groups::create(dir, Options::new())?;
     groups.add_all(keys.iter().copied())?;
     groups.close()
 }

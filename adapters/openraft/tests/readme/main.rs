@@ -11,18 +11,23 @@ mod v0_9 {
     include!("cluster.rs");
 
     mod plain {
-        use super::{Cluster, Log, Names, Network, StateMachine, Types, openraft};
+        use super::{Cluster, Names, Network, StateMachine, Types, openraft};
 
         include!("plain.rs");
 
         #[tokio::test]
-        async fn a_node_without_an_init_step_commits_a_write() -> Result<(), BoxError> {
+        async fn a_node_starts_only_after_its_init_step_and_commits_a_write() -> Result<(), BoxError>
+        {
             let root = tempfile::tempdir()?;
             let files = LogStore::open(Log::create(root.path().join("state"), Options::new())?)?;
-            let machine = StateMachine::open(&files, Names::default())?;
-            let network = Network(Cluster::default());
             let dir = root.path().join("log");
-            let (raft, handle) = start(1, &dir, Arc::default(), network, machine).await?;
+            let try_start = async || {
+                let machine = StateMachine::open(&files, Names::default())?;
+                start(1, &dir, Arc::default(), Network(Cluster::default()), machine).await
+            };
+            assert!(try_start().await.is_err());
+            init(&dir)?;
+            let (raft, handle) = try_start().await?;
             raft.initialize(std::collections::BTreeSet::from([1])).await?;
             raft.wait(None).current_leader(1, "elected").await?;
             write(&raft, &handle, "name".to_owned()).await?;
@@ -55,8 +60,7 @@ mod groups {
     #[test]
     fn only_the_groups_that_were_created_open() -> Result<(), hardlog_openraft::BoxError> {
         let dir = tempfile::tempdir()?;
-        // An earlier attempt was killed before it had added the groups.
-        drop(Groups::create(dir.path(), Options::new())?);
+        assert!(open::<Types>(dir.path(), &[]).is_err());
         init(dir.path(), &[7, 8])?;
         assert!(init(dir.path(), &[7, 8]).is_err());
         assert_eq!(open::<Types>(dir.path(), &[7, 8])?.1.len(), 2);

@@ -1,11 +1,17 @@
 use std::{path::Path, sync::Arc};
 
+use hardlog_openraft::hardlog::{Log, Options};
 use hardlog_openraft::v0_9::message_pack::LogStore; // or v0_10
-use hardlog_openraft::{BoxError, StoreHandle, hardlog::Options, open_log};
+use hardlog_openraft::{BoxError, StoreHandle, open_log};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{Config, Raft, RaftNetworkFactory, storage::RaftStateMachine};
 
 type Handle = StoreHandle<String>; // the type of your commands
+
+/// Run once for a new member, from a separate command. Never call it because the log is missing.
+fn init(dir: &Path) -> Result<(), BoxError> {
+    Ok(Log::create(dir, Options::new())?.close()?)
+}
 
 async fn start(
     id: u64,
@@ -14,7 +20,7 @@ async fn start(
     network: impl RaftNetworkFactory<Types>,
     machine: impl RaftStateMachine<Types>,
 ) -> Result<(Raft<Types>, Handle), BoxError> {
-    let (log, _report) = open_log(dir, Options::new().create_if_missing(true))?;
+    let (log, _report) = open_log(dir, Options::new())?;
     let store = LogStore::open(log)?;
     let handle = store.handle();
     Ok((Raft::new(id, config, network, store, machine).await?, handle))

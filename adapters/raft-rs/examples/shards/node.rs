@@ -59,18 +59,13 @@ struct Split {
 }
 
 /// Creates the log directory and the first shards of a new node. Run it once: a node that recreated
-/// a missing log could vote twice. If the call is interrupted, repeat it.
+/// a missing log could vote twice. If the call is interrupted, delete the directory and repeat it.
 pub(crate) fn init(dir: &Path) -> Result {
-    let (groups, _) = open_groups(dir, Options::new().create_if_missing(true))?;
-    if groups.list().is_empty() {
-        groups.add_all(SHARDS.map(|(shard, _)| shard))?;
-    }
+    let groups = Groups::create(dir, Options::new())?;
+    groups.add_all(SHARDS.map(|(shard, _)| shard))?;
     for (shard, Range { start, end }) in SHARDS {
         let range = start.to_owned()..end.to_owned();
-        let mut log = groups.get(shard)?;
-        if log.last_id().is_none() {
-            log.write(&initial_batch(&range, &BTreeMap::new())?)?;
-        }
+        groups.get(shard)?.write(&initial_batch(&range, &BTreeMap::new())?)?;
     }
     Ok(groups.close()?)
 }

@@ -156,3 +156,31 @@ fn acknowledged_writes_survive_a_split_and_killing_the_nodes() {
     assert_eq!(ask("split k 4"), "refused: a shard with this number exists");
     assert_eq!(ask("get a-0-0"), "value value-of-a-0-0");
 }
+
+/// A node that creates a missing log at its start has forgotten its vote and its entries.
+#[test]
+fn no_example_of_an_adapter_creates_a_log_when_it_opens_one() {
+    let adapters = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut paths = Vec::from(
+        [
+            "raft-rs/README.md",
+            "raft-rs/examples",
+            "openraft/README.md",
+            "openraft/example",
+            "openraft/examples",
+            "openraft/tests/readme",
+            "switch",
+        ]
+        .map(|path| adapters.join(path)),
+    );
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            let names = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+            paths.extend(names.filter(|path| !path.ends_with("target")));
+        } else {
+            let text = fs::read(&path).unwrap();
+            let creates = String::from_utf8_lossy(&text).contains("create_if_missing(");
+            assert!(!creates, "{}", path.display());
+        }
+    }
+}
