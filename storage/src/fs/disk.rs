@@ -12,6 +12,7 @@
 //!   causes a warning. New files and directories belong to the log's owner (`owner`).
 //! - An idle log holds three descriptors: the directory, `LOCK` and the active segment. The last is
 //!   never closed, so a process that has run out of descriptors can still write.
+//! - No file gets the descriptor of a closed standard stream (`descriptor`).
 //! - A `DiskFs` must not be reused after its directory has been deleted and recreated.
 //!
 //! This module does not cache, buffer or retry on the caller's behalf, and it installs no signal
@@ -37,6 +38,7 @@ mod allocate;
 mod apple;
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
 mod bsd;
+mod descriptor;
 mod direct;
 mod dirs;
 mod file;

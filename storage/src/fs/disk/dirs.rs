@@ -25,11 +25,13 @@ use std::{
 };
 
 use rustix::{
-    fs::{AtFlags, Dev, Mode, OFlags},
+    fs::{AtFlags, CWD, Dev, Mode, OFlags},
     io::Errno,
 };
 
-use super::{FILE_MODE, fork::Unshared, owner::OwnershipSource, sync::Syncs, system};
+use super::{
+    FILE_MODE, descriptor::open_at, fork::Unshared, owner::OwnershipSource, sync::Syncs, system,
+};
 use crate::fs::{Dir, OUT_OF_INODES, lock_unpoisoned};
 
 /// Flags for opening directories.
@@ -83,7 +85,7 @@ impl Dirs {
             return Ok(root);
         }
         let root = Unshared::open(|| {
-            Ok(Arc::new(rustix::fs::open(&self.path, DIR_FLAGS, Mode::empty())?.into()))
+            Ok(Arc::new(open_at(CWD, &self.path, DIR_FLAGS, Mode::empty())?.into()))
         })?;
         Ok(self.root.get_or_init(|| Arc::new(root)))
     }
@@ -164,8 +166,7 @@ impl Dirs {
             Err(Errno::EXIST) => return Ok(false),
             Err(errno) => return Err(creation_error(&root, errno)),
         }
-        let new =
-            rustix::fs::openat(&root, dir.name(), DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty());
+        let new = open_at(&root, dir.name(), DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty());
         let new = new.map(File::from).map_err(io::Error::from);
         new.and_then(|new| self.ownership.apply(&wanted, &root, dir.name(), &new)).inspect_err(
             |_| {
@@ -200,7 +201,7 @@ impl Dirs {
     pub(super) fn sync_parent(&self, path: &Path, created: bool) -> io::Result<()> {
         // An absolute path would need permission to search every directory above.
         let parent = path.join("..");
-        let fd = match rustix::fs::open(&parent, DIR_FLAGS, Mode::empty()) {
+        let fd = match open_at(CWD, &parent, DIR_FLAGS, Mode::empty()) {
             Err(Errno::ACCESS) if !created => {
                 // DURABILITY: skipped for lack of permission. An administrator created the log
                 // directory inside one that this user cannot read.
@@ -226,7 +227,7 @@ impl Dirs {
 /// Creates a file in `dir` that belongs to this process's user.
 pub(super) fn create_file(dir: &File, name: &str) -> io::Result<File> {
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let fd = rustix::fs::openat(dir, name, flags, FILE_MODE);
+    let fd = open_at(dir, name, flags, FILE_MODE);
     fd.map(File::from).map_err(|errno| creation_error(dir, errno))
 }
 
@@ -247,7 +248,7 @@ pub(super) fn is_out_of_inodes(dir: &File) -> bool {
 fn open_subdir(root: &File, dir: Dir) -> io::Result<File> {
     let name = dir.name();
     let follow = if dir == Dir::Tmp { OFlags::NOFOLLOW } else { OFlags::empty() };
-    let problem = match rustix::fs::openat(root, name, DIR_FLAGS | follow, Mode::empty()) {
+    let problem = match open_at(root, name, DIR_FLAGS | follow, Mode::empty()) {
         // If the name itself exists, it is a dangling symlink.
         Err(Errno::NOENT) if rustix::fs::statat(root, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() => {
             "is a dangling symlink: check that its disk is mounted"

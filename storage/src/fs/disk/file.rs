@@ -41,6 +41,7 @@ use rustix::{
 use super::{
     allocate::{Allocator, allocated_len},
     block_of,
+    descriptor::open_at,
     direct::{DirectReads, read_unaligned},
     dirs::Dirs,
     is_out_of_descriptors, retry_on_eintr, system,
@@ -411,7 +412,7 @@ pub(super) fn open(dirs: &Dirs, dir: Dir, name: &str, access: Access) -> io::Res
         Access::ReadWrite => OFlags::RDWR,
     };
     let flags = mode | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
-    regular(rustix::fs::openat(dir, name, flags, Mode::empty()).map_err(nofollow_error)?)
+    regular(open_at(dir, name, flags, Mode::empty()).map_err(nofollow_error)?)
 }
 
 /// Converts an error from an open with `O_NOFOLLOW` to the error that `Fs::open` documents.

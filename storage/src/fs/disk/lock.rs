@@ -31,6 +31,7 @@ use rustix::{
 };
 
 use super::{
+    descriptor::open_at,
     dirs::Dirs,
     file::{nofollow_error, open, regular},
     fork::Unshared,
@@ -106,7 +107,7 @@ impl Drop for DirLock {
 fn open_lock(dirs: &Dirs) -> io::Result<fs::File> {
     let root = &dirs.get(Dir::Root)?;
     let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    let open = |access| rustix::fs::openat(root, LOCK, flags | access, Mode::empty());
+    let open = |access| open_at(root, LOCK, flags | access, Mode::empty());
     let existing = || {
         let fd = match open(OFlags::RDWR) {
             Err(errno @ (Errno::ROFS | Errno::ACCESS)) => open(OFlags::RDONLY).map_err(|_| errno),

@@ -28,7 +28,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::system;
+use super::{descriptor::open_at, system};
 use crate::fs::{is_shortage, lock_unpoisoned, segment_id};
 
 const ROOT_UID: u32 = 0;
@@ -130,7 +130,7 @@ impl OwnershipSource {
             return Ok(found);
         }
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let segment = rustix::fs::openat(root, name, flags, Mode::empty());
+        let segment = open_at(root, name, flags, Mode::empty());
         match segment.map_err(io::Error::from).and_then(|fd| GroupAccess::of(&fd.into())) {
             Ok(access) => found.access = Some(access),
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(error),

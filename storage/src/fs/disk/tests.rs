@@ -15,6 +15,7 @@ use crate::fs::{holder::HOLDER_LEN_MAX, write_full};
 mod group_access;
 #[cfg(target_os = "linux")]
 mod linux;
+mod standard_streams;
 
 fn new_disk() -> (tempfile::TempDir, DiskFs) {
     let dir = tempfile::tempdir().unwrap();
