@@ -1,10 +1,13 @@
-//! Handles Ctrl-C (and Ctrl-Break on Windows), exiting with code 130.
+//! Handles SIGTERM, and Ctrl-C (or Ctrl-Break on Windows), which exits with code 130.
 //!
 //! ```text
 //!   while reading                 exit immediately
 //!   while creating a new output   remove the partial output, then exit    (CleanupGuard)
 //!   while applying a plan         finish the plan, then exit              (deferred)
 //! ```
+//!
+//! The claim of an unfinished directory stays, as after SIGKILL. Without it, a service could create
+//! an empty log in place of the one that was being restored.
 //!
 //! A second Ctrl-C also aborts a plan. That is safe, because a repair can be interrupted at any
 //! point and then planned and applied again. SIGKILL cannot be handled, but the files it leaves are
@@ -29,19 +32,27 @@ use signal_hook::{
     low_level,
 };
 
-use crate::base::exit::INTERRUPTED;
+use crate::base::{exit::INTERRUPTED, number::printable};
 
 static STATE: Mutex<State> =
     Mutex::new(State { cleanup: Vec::new(), deferring: false, requested: false });
 
 /// State shared with the signal-handling thread.
 struct State {
-    /// The partial outputs to remove if the process is interrupted.
-    cleanup: Vec<PathBuf>,
+    /// The partial outputs and their claims.
+    cleanup: Vec<(PathBuf, OnInterrupt)>,
     /// Whether a plan is being applied, so that the first interrupt must wait for it.
     deferring: bool,
     /// Whether an interrupt arrived while `deferring` was set.
     requested: bool,
+}
+
+/// What an interrupt does with a registered path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnInterrupt {
+    Remove,
+    /// The path is a claim that keeps its destination unusable, and the user is told so.
+    Keep,
 }
 
 fn state() -> MutexGuard<'static, State> {
@@ -108,7 +119,8 @@ fn on_signal(signal: i32) {
         return;
     }
     // A claim must outlive the output that it covers, which is registered after it.
-    for path in state.cleanup.iter().rev() {
+    let paths = |action| state.cleanup.iter().filter(move |it| it.1 == action).map(|it| &it.0);
+    for path in paths(OnInterrupt::Remove).rev() {
         // Retry, because the main thread may still be adding files to the directory.
         let mut tries = 0..100;
         while fs::symlink_metadata(path).is_ok() && tries.next().is_some() {
@@ -118,7 +130,14 @@ fn on_signal(signal: i32) {
             drop(removed);
         }
     }
-    report("interrupted");
+    match paths(OnInterrupt::Keep).find(|claim| claim.exists()) {
+        Some(claim) => report(&format!(
+            "interrupted: no log can be opened or created in the destination until you repeat the \
+             command, or delete {}",
+            printable(&claim.display().to_string())
+        )),
+        None => report("interrupted"),
+    }
     if signal == SIGTERM {
         // Terminate as if no handler were installed.
         drop(low_level::emulate_default_handler(SIGTERM));
@@ -147,7 +166,8 @@ pub(crate) fn was_requested() -> bool {
     state().requested
 }
 
-/// Registers a path to be removed if the process is interrupted while the guard exists.
+/// Registers a path for an interrupt while the guard exists. Once an interrupt is being handled,
+/// dropping the guard blocks until the process exits.
 #[derive(Debug)]
 pub(crate) struct CleanupGuard(PathBuf);
 
@@ -158,9 +178,18 @@ impl CleanupGuard {
         path: &Path,
         create: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<(Self, T)> {
+        Self::create_with(path, OnInterrupt::Remove, create)
+    }
+
+    /// Like [`Self::create`], with a choice of what an interrupt does.
+    pub(crate) fn create_with<T>(
+        path: &Path,
+        action: OnInterrupt,
+        create: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<(Self, T)> {
         let mut state = state();
         let created = create()?;
-        state.cleanup.push(path.to_path_buf());
+        state.cleanup.push((path.to_path_buf(), action));
         drop(state);
         Ok((Self(path.to_path_buf()), created))
     }
@@ -170,7 +199,7 @@ impl CleanupGuard {
     pub(crate) fn finish<T>(self, name: impl FnOnce() -> T) -> T {
         let mut state = state();
         let named = name();
-        state.cleanup.retain(|path| *path != self.0);
+        state.cleanup.retain(|(path, _)| *path != self.0);
         drop(state);
         named
     }
@@ -178,6 +207,6 @@ impl CleanupGuard {
 
 impl Drop for CleanupGuard {
     fn drop(&mut self) {
-        state().cleanup.retain(|path| *path != self.0);
+        state().cleanup.retain(|(path, _)| *path != self.0);
     }
 }

@@ -38,7 +38,10 @@ use hardlog::{
 };
 
 use self::claim::Claim;
-use crate::base::{exit::Failure, interrupt::CleanupGuard};
+use crate::base::{
+    exit::Failure,
+    interrupt::{CleanupGuard, OnInterrupt},
+};
 
 /// A directory that some file systems create in their root.
 const LOST_AND_FOUND: &str = "lost+found";
@@ -134,6 +137,8 @@ pub(crate) struct StagedDir {
     partial: PathBuf,
     /// Whether the destination already exists and must be filled in place.
     in_place: bool,
+    /// Dropped before `claim`. An interrupt removes the output and so makes the command fail, which
+    /// must not go on to remove the claim.
     cleanup: Option<CleanupGuard>,
     claim: Claim,
 }
@@ -162,7 +167,7 @@ impl StagedDir {
             }
             return Err(Failure::Refused(text));
         }
-        let claim = Claim::take(&partial, Failure::Refused)?;
+        let claim = Claim::take(&partial, Failure::Refused, OnInterrupt::Keep)?;
         let (cleanup, ()) = CleanupGuard::create(&partial, || make_dir(&partial))
             .map_err(|e| Failure::Io(format!("create {}: {e}", partial.display())))?;
         // The engine gives new files the owner of their directory. A user who may not change the
@@ -209,14 +214,16 @@ impl StagedDir {
         // DURABILITY: the caller has synced the file contents. This sync persists their directory
         // entries, and the claim's release persists the rename.
         sync_dir(&self.partial).map_err(failed)?;
-        if let Some(cleanup) = self.cleanup.take() {
-            let renamed = cleanup.finish(|| match self.in_place {
+        let Some(cleanup) = self.cleanup.take() else { return Ok(()) };
+        // An interrupt also waits for the release, so that complete output is never left claimed.
+        cleanup.finish(|| {
+            let renamed = match self.in_place {
                 true => move_up(&self.partial, &self.destination, &mut self.claim),
                 false => rename(&self.partial, &self.destination),
-            });
+            };
             renamed.map_err(|e| not_moved(&self.partial, &self.destination, &e))?;
-        }
-        self.claim.release().map_err(failed)
+            self.claim.release().map_err(failed)
+        })
     }
 }
 
@@ -351,7 +358,7 @@ impl StagedFile {
                 format!("{} already exists; refusing to overwrite it", destination.display());
             return Err(Failure::Refused(text));
         }
-        let claim = Claim::take(&partial, Failure::Io)?;
+        let claim = Claim::take(&partial, Failure::Io, OnInterrupt::Remove)?;
         let mut options = fs::OpenOptions::new();
         options.write(true).create_new(true);
         #[cfg(unix)]

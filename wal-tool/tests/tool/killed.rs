@@ -96,6 +96,33 @@ fn a_killed_import_can_be_repeated_but_a_running_one_is_left_alone() {
     }
 }
 
+#[cfg(unix)]
+#[test]
+fn a_signal_that_is_handled_leaves_the_destination_as_protected_as_a_kill() {
+    use rustix::process::{Pid, Signal, kill_process};
+
+    for signal in [Signal::TERM, Signal::INT] {
+        for staging in ["new.partial", "new/.partial"] {
+            let home = drills::set_up(&[("n1", logs::healthy())]);
+            let home = home.path();
+            let export = succeed(home, "export n1");
+            fs::write(home.join("rows"), &export).expect("write the file");
+            if staging == "new/.partial" {
+                fs::create_dir(home.join("new")).expect("create the directory");
+            }
+            let mut child = start(home, "import", &export, staging);
+            // Waiting would close the input, which ends the command in another way.
+            let _input = child.stdin.take();
+            kill_process(Pid::from_child(&child), signal).expect("send the signal");
+            assert!(!child.wait().expect("wait for the process").success());
+            assert_no_service_starts(&home.join("new"));
+            succeed(home, "import new rows");
+            assert_eq!(succeed(home, "export new"), export);
+            assert!(tree(home).keys().all(|path| !path.to_string_lossy().contains(".partial")));
+        }
+    }
+}
+
 /// Leaves `new` as a restore does that is killed after it has moved `count` files into place.
 fn interrupt_move(home: &Path, count: usize) {
     fs::create_dir(home.join("new")).expect("create the directory");

@@ -18,7 +18,10 @@ use std::{
 use hardlog::layout::{STAGING_DIR, STAGING_LOCK};
 
 use super::{LOST_AND_FOUND, parent, sync_dir};
-use crate::base::{exit::Failure, interrupt::CleanupGuard};
+use crate::base::{
+    exit::Failure,
+    interrupt::{CleanupGuard, OnInterrupt},
+};
 
 /// The longest list of names that is read, in bytes.
 const LIST_LEN_MAX: u64 = 64 << 20;
@@ -34,7 +37,11 @@ pub(super) struct Claim {
 
 impl Claim {
     /// Claims `partial`, which must not exist. `in_use` makes the failure if it does.
-    pub(super) fn take(partial: &Path, in_use: fn(String) -> Failure) -> Result<Self, Failure> {
+    pub(super) fn take(
+        partial: &Path,
+        in_use: fn(String) -> Failure,
+        on_interrupt: OnInterrupt,
+    ) -> Result<Self, Failure> {
         let path = claim_path(partial);
         let exists = |path: &Path| {
             in_use(format!(
@@ -46,7 +53,7 @@ impl Claim {
         if fs::symlink_metadata(partial).is_ok() {
             return Err(exists(partial));
         }
-        let created = CleanupGuard::create(&path, || File::create_new(&path));
+        let created = CleanupGuard::create_with(&path, on_interrupt, || File::create_new(&path));
         let (cleanup, file) = created.map_err(|e| match e.kind() {
             io::ErrorKind::AlreadyExists => exists(&path),
             io::ErrorKind::NotFound if !parent(&path).exists() => Failure::Io(format!(
