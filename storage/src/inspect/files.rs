@@ -14,7 +14,7 @@ use crate::{
     directory::Inventory,
     fs::{Dir, Fs},
     layout::{SegmentId, index_name, segment_name},
-    segment::segment_path,
+    segment::{header::BATCHES_OFFSET, segment_path},
 };
 
 /// The name prefix of preallocated segment files in `tmp/`.
@@ -88,6 +88,9 @@ pub(super) fn segment_rows(
             },
             len,
             end: segment.map_or(len, |segment| segment.end),
+            stale_from: header
+                .is_none_or(|header| header.recycled)
+                .then(|| segment.map_or(BATCHES_OFFSET, |segment| segment.end)),
             created: Duration::from_nanos(header.map_or(0, |header| header.created)),
             begins: segment.and_then(|segment| segment.groups.get(&selected)?.begins()),
             live: None,

@@ -198,6 +198,9 @@ pub struct SegmentReport {
     pub len: u64,
     /// The offset at which its valid data ends.
     pub end: u64,
+    /// The offset from which the file may hold data of an earlier segment, unless it is known not
+    /// to be recycled.
+    pub stale_from: Option<u64>,
     /// Its creation time, relative to the Unix epoch.
     pub created: Duration,
     /// The log's next index when the segment was created.

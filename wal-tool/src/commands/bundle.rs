@@ -4,16 +4,19 @@
 //!   bundle-NAME/README.txt      describes the archive and any sensitive data in it
 //!   bundle-NAME/bundle.json     lists the included and omitted files
 //!   bundle-NAME/*.txt *.json    output of the read-only commands
-//!   bundle-NAME/hex/…           hex dumps of damaged regions             ┐ omitted by --redact
-//!   bundle-NAME/log/…           the log's files, up to a size limit      ┘
+//!   bundle-NAME/hex/…           hex dumps of damaged regions             ┐ only with
+//!   bundle-NAME/log/…           the log's files, up to a size limit      ┘ --redact=false
 //! ```
 //!
 //! The command runs the read-only commands with their output captured in memory. Like them, it
 //! takes no lock and works on a running node.
 //!
-//! INVARIANT: with `--redact`, the archive contains no bytes from an entry payload, a metadata
-//! slot, a snapshot or the lock file. Any file or field that could contain them is omitted
-//! entirely. That includes the key blocks of an encrypted log.
+//! INVARIANT: unless `--redact=false` is given, the archive contains no bytes from an entry
+//! payload, a metadata slot, a snapshot or the lock file. Any file or field that could contain them
+//! is omitted entirely. That includes the key blocks of an encrypted log.
+//!
+//! INVARIANT: the archive never contains the stale part of a recycled segment, which holds payloads
+//! that were trimmed long ago.
 //!
 //! INVARIANT: the command is given no master key, so it cannot decrypt.
 
@@ -26,6 +29,7 @@ use hardlog::{
     Mode,
     fs::{Access, Dir, File, Fs, disk::DiskFs},
     inspect::{self, Severity, VerifyOptions, VerifyReport},
+    layout::{Classified, classify},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -57,7 +61,7 @@ const HEX_DUMPS_MAX: usize = 20;
 /// Size of the copy buffer, in bytes.
 const CHUNK_LEN: usize = 1 << 20;
 
-/// Create a diagnostic tar archive; --redact omits all stored data.
+/// Create a diagnostic tar archive, by default without any stored data.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The log's directory; a process may have it open.
@@ -67,10 +71,18 @@ pub(crate) struct Args {
     #[arg(long, short, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
     /// Omit all stored data: payloads, metadata, snapshots and the lock holder. Lengths and names
-    /// are kept.
-    #[arg(long)]
+    /// are kept. With --redact=false, the archive includes the log's files.
+    #[arg(
+        long,
+        value_name = "BOOL",
+        action = clap::ArgAction::Set,
+        num_args = 0..=1,
+        require_equals = true,
+        default_value_t = true,
+        default_missing_value = "true"
+    )]
     pub(crate) redact: bool,
-    /// Maximum total size of the log files to include. Damaged files take priority.
+    /// With --redact=false, the maximum total size of the log files. Damaged files take priority.
     #[arg(long, value_name = "BYTES", value_parser = parse, default_value_t = 256 << 20)]
     pub(crate) files_max: u64,
 }
@@ -117,7 +129,8 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     out.spinner("bundling");
     add_reports(args, &report, &mut tar, &mut list)?;
     if args.redact {
-        list.left_out.push("hex and log: --redact".to_owned());
+        list.left_out
+            .push("hex and log: they hold stored data; --redact=false includes them".to_owned());
     } else {
         add_hex_dumps(args, &report, &mut tar, &mut list)?;
         files(args, &disk, &report, &mut tar, &mut list)?;
@@ -177,14 +190,14 @@ fn privacy_note(redacted: bool, mode: Mode) -> &'static str {
          directory path."
     } else if mode == Mode::Encrypted {
         "The archive contains encrypted data and its wrapped data key. Anyone who has the master \
-         key can read it. Use --redact to omit both."
+         key can read it. Without --redact=false, it has neither."
     } else if redacted {
         "The archive contains no payloads, metadata, snapshots, process names or host names. It \
          does contain indexes, terms, lengths, checksums and the directory path. A short payload \
          can be guessed from its checksum."
     } else {
-        "The archive contains entry payloads. Share it only with recipients who may see the data, \
-         or use --redact to omit them."
+        "The archive contains entry payloads. Share it only with recipients who may see the data. \
+         Without --redact=false, it has none."
     }
 }
 
@@ -289,6 +302,11 @@ fn add_hex_dumps(
         let hex_args = hex::Args { dir: args.dir.clone(), location: (id, Some(offset)) };
         let mut out = Out::in_memory(Format::Human);
         let name = format!("hex/{id}@{offset:#x}.txt");
+        // A dump follows the lengths that it finds, so it can reach the stale part from anywhere.
+        if report.segments.iter().any(|segment| segment.id == id && segment.stale_from.is_some()) {
+            list.left_out.push(format!("{name}: the file may be recycled; dump its copy instead"));
+            continue;
+        }
         if let Err(failure) = hex::run(&hex_args, &mut out) {
             // The verification report already lists missing and unreadable files.
             let (_, why) = failure.code_and_message();
@@ -316,7 +334,10 @@ fn files(
     for dir in [Dir::Root, Dir::Snapshots] {
         // The verification report already lists directories that cannot be read.
         for found in disk.list(dir).unwrap_or_default() {
-            let is_log_file = [".wal", ".idx", ".snap"].iter().any(|end| found.name.ends_with(end));
+            let is_log_file = matches!(
+                classify(dir, &found.name),
+                Classified::Segment(_) | Classified::Index(_) | Classified::Snapshot { .. }
+            );
             if is_log_file {
                 all.push((dir, found.name));
             }
@@ -341,12 +362,27 @@ fn files(
             list.left_out.push(format!("{archive_path}: {size} would exceed --files-max"));
             continue;
         }
+        let Some(copied_len) = len_without_stale_data(report, dir, &name, len) else {
+            list.left_out.push(format!("{archive_path}: it was created after the verification"));
+            continue;
+        };
+        if copied_len < len {
+            let why = "may be stale data of a recycled file, and are replaced by zeros";
+            list.left_out.push(format!("{archive_path}: the bytes from {copied_len:#x} {why}"));
+        }
         remaining -= len;
-        let contents = LenientReader { file: &*file, offset: 0 };
+        let contents = LenientReader { file: &*file, offset: 0 }.take(copied_len);
         tar.copy(&archive_path, len, BufReader::with_capacity(CHUNK_LEN, contents))?;
         list.files.push((archive_path, len));
     }
     Ok(())
+}
+
+/// Returns how many of the `len` bytes of a file are its own, or `None` if `report` does not tell.
+fn len_without_stale_data(report: &VerifyReport, dir: Dir, name: &str, len: u64) -> Option<u64> {
+    let Classified::Segment(id) = classify(dir, name) else { return Some(len) };
+    let segment = report.segments.iter().find(|segment| segment.id == id)?;
+    Some(segment.stale_from.map_or(len, |offset| offset.min(len)))
 }
 
 /// Reads a file from its start. A read that fails yields zeros, so that the rest is still copied.

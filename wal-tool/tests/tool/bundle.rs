@@ -1,4 +1,4 @@
-//! A bundle contains the reports and log files, and a redacted bundle contains no stored data.
+//! A bundle contains the reports. It has stored data only if asked, and never stale data.
 
 use std::{fs, path::Path, process::Command};
 
@@ -19,7 +19,7 @@ fn a_bundle_contains_the_reports_and_the_log_files() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     logs::write_to(&logs::bad_payload(), &home.join("n1"));
-    let output = tool(home, "bundle n1");
+    let output = tool(home, "bundle n1 --redact=false");
     assert_eq!(code(&output), 3, "{output:?}");
     unpacked(home, "n1.bundle.tar", "all");
     let read = |name: &str| fs::read(home.join("all/bundle-n1").join(name)).expect(name);
@@ -51,7 +51,7 @@ fn a_bundle_contains_the_reports_and_the_log_files() {
     }
     assert_eq!(code(&tool(home, "bundle n1")), 6, "nothing is overwritten");
     // Damaged files take priority under a small size limit.
-    assert_eq!(code(&tool(home, "bundle n1 -o small.tar --files-max 70000")), 3);
+    assert_eq!(code(&tool(home, "bundle n1 --redact=false -o small.tar --files-max 70000")), 3);
     unpacked(home, "small.tar", "small");
     let golden = fs::read_dir(home.join("small/bundle-n1/log")).expect("list the directory");
     let golden = golden.map(|entry| {
@@ -86,7 +86,7 @@ fn a_bundle_that_is_unpacked_beside_the_log_does_not_change_it() {
 }
 
 #[test]
-fn a_redacted_bundle_contains_no_stored_data() {
+fn a_bundle_contains_no_stored_data_unless_asked() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     logs::write_to(&logs::bad_payload(), &home.join("bad"));
@@ -101,7 +101,7 @@ fn a_redacted_bundle_contains_no_stored_data() {
     let plain: [&[u8]; 4] = [b"value of entry", b"******", b"the slot's own value", &[]];
     let secrets = [plain[0], plain[1], plain[2], b"c2V0IGtleS", b"73 65 74 20", holder.as_bytes()];
     for (dir, exit) in [("n1", 0), ("bad", 3)] {
-        let output = tool(home, &format!("bundle {dir} --redact -o {dir}.tar"));
+        let output = tool(home, &format!("bundle {dir} -o {dir}.tar"));
         assert_eq!(code(&output), exit, "{output:?}");
         let archive = fs::read(home.join(format!("{dir}.tar"))).expect("read the file");
         for secret in secrets {
@@ -110,11 +110,55 @@ fn a_redacted_bundle_contains_no_stored_data() {
         assert!(find(&archive, b"\"row\":\"entry\""), "{dir}: the entry rows are missing");
         // Check that an unredacted bundle has the secrets; otherwise the search above proves
         // nothing.
-        assert_eq!(code(&tool(home, &format!("bundle {dir} -o {dir}-whole.tar"))), exit);
+        assert_eq!(
+            code(&tool(home, &format!("bundle {dir} --redact=false -o {dir}-whole.tar"))),
+            exit
+        );
         let archive = fs::read(home.join(format!("{dir}-whole.tar"))).expect("read the file");
         assert!(find(&archive, secrets[0]) && find(&archive, secrets[3]), "{dir}");
         assert!(dir == "bad" || (find(&archive, secrets[2]) && find(&archive, secrets[5])));
         assert!(dir == "n1" || find(&archive, secrets[4]));
     }
     drop(log);
+}
+
+#[test]
+fn a_bundle_never_contains_the_stale_part_of_a_recycled_file() {
+    const STALE: &str = "trimmed long ago";
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    let mut log = Log::create(home.join("n1"), logs::options()).expect("create the log");
+    let write_segment = |log: &mut Log, payload: &str, count| {
+        log.append_commands(1, vec![payload.repeat(20); count]).expect("append the entries");
+        log.sync().expect("sync the log");
+        log.rotate_now().expect("start a segment");
+    };
+    (0..2).for_each(|_| write_segment(&mut log, STALE, 100));
+    log.trim_prefix(201).expect("trim the log");
+    // The two trimmed files become a sealed segment and the active one.
+    (0..4).for_each(|_| write_segment(&mut log, "current", 1));
+    log.close().expect("close the log");
+    let has = |bytes: &[u8], what: &str| String::from_utf8_lossy(bytes).contains(what);
+    let files = fs::read_dir(home.join("n1")).expect("list the directory").flatten();
+    let mut recycled: Vec<_> = files.map(|file| file.path()).collect();
+    recycled.retain(|path| fs::read(path).is_ok_and(|bytes| has(&bytes, STALE)));
+    recycled.sort();
+    assert_eq!(recycled.len(), 2, "{recycled:?}");
+
+    let bundle = |name: &str| {
+        tool(home, &format!("bundle n1 --redact=false -o {name}.tar"));
+        let archive = fs::read(home.join(format!("{name}.tar"))).expect("read the file");
+        assert!(!has(&archive, STALE) && !has(&archive, "74 72 69 6d"), "{name}");
+    };
+    bundle("healthy");
+    unpacked(home, "healthy.tar", "copy");
+    let export = |dir: &str| text(&tool(home, &format!("export {dir}")).stdout).to_string();
+    assert!(export("n1").lines().count() > 2);
+    assert_eq!(export("copy/bundle-n1/log"), export("n1"));
+
+    // Without its headers, nothing shows that the file was recycled.
+    let mut bytes = fs::read(&recycled[0]).expect("read the file");
+    bytes[..8192].fill(0);
+    fs::write(&recycled[0], bytes).expect("write the file");
+    bundle("damaged");
 }

@@ -273,7 +273,7 @@ fn a_bundle_is_never_decrypted_and_a_redacted_one_has_no_key_block() {
     // Part of the wrapped data key.
     let wrapped = &segment.expect("read the file")[168..184];
     let in_hex: String = wrapped.iter().map(|byte| format!("{byte:02x}")).collect();
-    for (option, has_key_block) in [("", true), ("--redact", false)] {
+    for (option, has_key_block) in [("--redact=false", true), ("--redact", false), ("", false)] {
         tool(home, &format!("bundle drill -o bundle.tar --key-file a {option}"));
         let archive = fs::read(home.join("bundle.tar")).expect("read the file");
         assert_eq!(archive.windows(16).any(|bytes| bytes == wrapped), has_key_block);
