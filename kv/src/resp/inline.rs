@@ -20,14 +20,29 @@ pub(super) fn take(buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Protocol
         let too_long = buffer.len() >= LINE_MAX;
         return if too_long { Err(ProtocolError("too big inline request")) } else { Ok(None) };
     };
-    let words = words(&buffer.split_to(end + 1).freeze())?;
-    // Reject HTTP requests, so that a web page cannot make a browser send commands to the server.
-    match words.first() {
-        Some(first) if first.eq_ignore_ascii_case(b"POST") || first.as_ref() == b"Host:" => {
-            Err(ProtocolError("this is not an HTTP server"))
-        }
-        _ => Ok(Some(words)),
+    let line = buffer.split_to(end + 1).freeze();
+    if is_http(&line) {
+        return Err(ProtocolError("this is not an HTTP server"));
     }
+    words(&line).map(Some)
+}
+
+/// Returns whether `line` is the request line or the `Host` header of HTTP. Ending the connection
+/// there keeps a web page or an HTTP client from sending commands in the body.
+fn is_http(line: &[u8]) -> bool {
+    let starts_with = |word: &[u8], prefix: &[u8]| {
+        word.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+    };
+    let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    let Some(first) = words.next() else { return false };
+    if first.eq_ignore_ascii_case(b"POST") || starts_with(first, b"Host:") {
+        return true;
+    }
+    let (Some(target), Some(version), None) = (words.next(), words.next(), words.next()) else {
+        return false;
+    };
+    let is_target = target.starts_with(b"/") || target == b"*" || target.contains(&b':');
+    is_target && starts_with(version, b"HTTP/") && version.get(5).is_some_and(u8::is_ascii_digit)
 }
 
 /// Splits a line into arguments. Unquoted arguments are slices of `line`.

@@ -87,10 +87,33 @@ fn malformed_requests_are_refused_by_name() {
         (b"*1\r\n$1\r\nab\r\n", "bulk string does not match its length"),
         (b"*1\r\n$1\r\na\n\n", "bulk string does not match its length"),
         (b"set k \"a b\r\n", "unbalanced quotes in request"),
-        (b"POST / HTTP/1.1\r\n", "this is not an HTTP server"),
-        (b"Host: localhost\r\n", "this is not an HTTP server"),
     ] {
         assert_eq!(refusal(bytes), why, "{:?}", String::from_utf8_lossy(bytes));
+    }
+}
+
+#[test]
+fn a_request_line_or_host_header_of_http_is_refused_in_any_letter_case() {
+    for line in [
+        "POST / HTTP/1.1",
+        "post /a b",
+        "Host: localhost",
+        "host: localhost",
+        "HOST:localhost",
+        "PUT /notes HTTP/1.0",
+        "get /it's http/1.1",
+        "SET /key HTTP/1.1",
+        "PUT http://localhost/notes HTTP/1.1",
+        "CONNECT localhost:80 HTTP/1.1",
+        "PRI * HTTP/2.0",
+    ] {
+        let request = format!("{line}\r\nSET key changed\r\n");
+        let decoded = Decoder::new().decode(&mut request.as_bytes().into());
+        assert_eq!(decoded, Err(ProtocolError("this is not an HTTP server")), "{line}");
+    }
+    for line in ["SET protocol HTTP/1.1", "SET /key \"HTTP/1.1\"", "GET host:1", "SET /a HTTP/x"] {
+        let decoded = Decoder::new().decode(&mut format!("{line}\r\n").as_bytes().into());
+        assert!(matches!(decoded, Ok(Some(_))), "{line}");
     }
 }
 
