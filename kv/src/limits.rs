@@ -32,7 +32,7 @@ pub const WRITES_KIB_MAX: u32 = 12 << 10;
 pub const OUTPUT_MAX: usize = 1 << 20;
 /// The maximum bytes of values in one reply. A request could name one large value many times.
 pub const REPLY_MAX: usize = 64 << 20;
-/// The maximum total size of a transaction's results, which every node computes and buffers.
+/// The maximum total size of the values in a transaction's results, which every node buffers.
 pub const TRANSACTION_REPLY_MAX: usize = 16 << 20;
 /// The bytes that a connection may use without a reservation from [`CLIENT_MEMORY`].
 pub const CLIENT_FREE: usize = 64 << 10;

@@ -7,7 +7,7 @@
 //! outcome  kind u8, then by kind   1 done · 2 count i64 · 3 not an integer · 4 overflow
 //!                                  5 unreadable op · 6 nothing · 7 value string · 8 value too long
 //!                                  9 list: count u32, count × outcome · 10 word string
-//!                                  11 reply too long
+//!                                  11 reply too long · 12 not kept
 //! ```
 //!
 //! INVARIANT: `decode` accepts exactly the output of `encode`. Lists nest at most two levels deep:
@@ -44,8 +44,10 @@ pub enum Outcome {
     List(Vec<Outcome>),
     /// A short text such as the name of a type.
     Word(Bytes),
-    /// The result would exceed the reply size limit.
+    /// The result of a read would exceed a size limit.
     ReplyTooLong,
+    /// A write in a transaction was executed, but its result would exceed the size limit.
+    NotKept,
 }
 
 /// The maximum nesting depth of lists.
@@ -92,6 +94,7 @@ impl Outcome {
                 put_string(out, word);
             }
             Self::ReplyTooLong => out.put_u8(11),
+            Self::NotKept => out.put_u8(12),
         }
     }
 
@@ -128,7 +131,14 @@ impl Outcome {
             Self::NotInteger => Reply::error("ERR value is not an integer or out of range"),
             Self::Overflow => Reply::error("ERR increment or decrement would overflow"),
             Self::ValueTooLong => Reply::error("ERR the value would be longer than 8 MiB"),
-            Self::ReplyTooLong => Reply::error("ERR the reply would be longer than 64 MiB"),
+            Self::ReplyTooLong => Reply::error(
+                "ERR the reply would be longer than 64 MiB, or 16 MiB in a transaction: read fewer \
+                 values at once",
+            ),
+            Self::NotKept => Reply::error(
+                "NOTKEPT the write was executed, but its reply exceeds the 16 MiB for the results \
+                 of a transaction: use smaller transactions",
+            ),
             Self::Unreadable => Reply::error("ERR this version cannot decode the log entry"),
         }
     }
@@ -149,6 +159,7 @@ fn take(from: &mut Bytes, depth: u8) -> Result<Outcome, DecodeError> {
         }
         10 => Outcome::Word(take_value(from)?),
         11 => Outcome::ReplyTooLong,
+        12 => Outcome::NotKept,
         _ => return Err(DecodeError("unknown kind")),
     })
 }
@@ -167,6 +178,7 @@ mod tests {
             Just(Outcome::Nothing),
             Just(Outcome::Overflow),
             Just(Outcome::ReplyTooLong),
+            Just(Outcome::NotKept),
             value().prop_map(Outcome::Value),
             value().prop_map(Outcome::Word),
         ];
@@ -182,7 +194,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_round_trip_or_are_rejected(bytes in vec(0_u8..12, 0..24)) {
+        fn arbitrary_bytes_round_trip_or_are_rejected(bytes in vec(0_u8..13, 0..24)) {
             let bytes = Bytes::from(bytes);
             if let Ok(outcome) = Outcome::decode(bytes.clone()) {
                 prop_assert_eq!(outcome.encode(), bytes);

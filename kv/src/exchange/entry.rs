@@ -70,7 +70,7 @@ pub(super) fn session_task(session: command::Session) -> Task {
 pub(super) fn outcome_reply(answer: &Bytes) -> Reply {
     let outcome = match SessionReply::decode(answer) {
         Ok(SessionReply::Reply(outcome)) if outcome == DROPPED_REPLY[..] => return not_kept(),
-        Ok(SessionReply::Reply(outcome)) => Outcome::decode(outcome),
+        Ok(SessionReply::Reply(outcome)) => Outcome::decode(outcome).ok(),
         Ok(SessionReply::Opened { client }) => {
             return Reply::Integer(i64::try_from(client).unwrap_or(i64::MAX));
         }
@@ -90,10 +90,10 @@ pub(super) fn outcome_reply(answer: &Bytes) -> Reply {
                 "NOTKEPT the write was already applied, but its reply was too large to cache",
             );
         }
-        Ok(SessionReply::Malformed) | Err(_) => Ok(Outcome::Unreadable),
+        Ok(SessionReply::Malformed) => Some(Outcome::Unreadable),
+        Err(_) => None,
     };
-    match outcome {
-        Ok(outcome) => outcome.reply(),
-        Err(error) => Reply::error(format!("ERR the outcome of the write {error}")),
-    }
+    let unreadable =
+        "NOTKEPT the write was executed, but its reply cannot be decoded: read the key";
+    outcome.map_or_else(|| Reply::error(unreadable), Outcome::reply)
 }

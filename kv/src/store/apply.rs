@@ -71,20 +71,21 @@ fn holds(value: Option<&Bytes>, when: &When) -> bool {
     }
 }
 
-/// Runs the steps in order. A result that would exceed the reply limit is replaced by an error, but
-/// its step still takes effect.
+/// Runs the steps in order. Values beyond the reply limit are dropped, but their steps still take
+/// effect. The other results take a few bytes each, and are always kept.
 fn exec(keyspace: &mut Keyspace, steps: Vec<Step>) -> Outcome {
     let mut remaining = TRANSACTION_REPLY_MAX;
     let mut outcomes = Vec::with_capacity(steps.len());
     for step in steps {
-        let outcome = match step {
-            Step::Do(op) => apply(keyspace, op),
-            Step::Ask(query) => keyspace.answer(&query),
+        let (outcome, if_dropped) = match step {
+            Step::Do(op) => (apply(keyspace, op), Outcome::NotKept),
+            Step::Ask(query) => (keyspace.answer(&query), Outcome::ReplyTooLong),
         };
-        let len = outcome.encoded_len();
+        let has_values = matches!(outcome, Outcome::Value(_) | Outcome::List(_));
+        let len = if has_values { outcome.encoded_len() } else { 0 };
         let fits = len <= remaining;
         remaining -= if fits { len } else { 0 };
-        outcomes.push(if fits { outcome } else { Outcome::ReplyTooLong });
+        outcomes.push(if fits { outcome } else { if_dropped });
     }
     Outcome::List(outcomes)
 }

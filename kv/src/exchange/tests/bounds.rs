@@ -199,3 +199,17 @@ fn a_reply_that_the_store_dropped_is_reported_as_not_kept() {
     let answer = hardlog_raft::sessions::SessionReply::Reply(dropped).encode();
     assert_eq!(outcome_reply(&answer), crate::replica::not_kept());
 }
+
+#[test]
+fn a_write_beyond_the_limit_on_a_transactions_results_is_not_answered_with_err() {
+    let mut client = TestClient::new();
+    // Two encoded results of this length use up the limit exactly.
+    let value = "v".repeat(crate::limits::TRANSACTION_REPLY_MAX / 2 - 5);
+    client.send(&format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${}\r\n{value}\r\n", value.len()));
+    client.send("MSET b 1 c 1 text x\r\nMULTI\r\nGET a\r\nGET a\r\n");
+    client.send("GETDEL b\r\nGETSET c 2\r\nSET d 1\r\nINCR e\r\nINCR text\r\nGET c\r\n");
+    let output = client.send("EXEC\r\n");
+    let codes: Vec<_> = output.lines().skip(5).filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(codes, ["-NOTKEPT", "-NOTKEPT", "+OK", ":1", "-ERR", "-ERR"]);
+    assert_eq!(client.send("EXISTS b d e\r\nGET c\r\n"), ":2\r\n$1\r\n2\r\n");
+}
