@@ -58,11 +58,6 @@ pub(crate) enum ReadRequest {
 }
 
 impl ReadRequest {
-    /// Returns whether the read names no key. As in Redis, any node serves such a read.
-    pub(crate) fn is_keyless(&self) -> bool {
-        matches!(self, Self::Query(Query::DbSize | Query::Scan(_)))
-    }
-
     /// Returns the approximate number of request bytes that the read keeps in memory.
     pub(crate) fn len(&self) -> usize {
         match self {

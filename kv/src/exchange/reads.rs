@@ -35,19 +35,17 @@ impl Exchange {
     /// Handles the result of a read check. A successful check stays valid, because the store only
     /// moves forward.
     ///
-    /// If the check failed, a non-leader still serves possibly stale data after READONLY, and for
-    /// commands without keys. A node that does not participate in Raft serves no reads, and
-    /// neither does one that is still replaying its log.
+    /// If the check failed, a non-leader still answers queries from possibly stale data after
+    /// READONLY. A node that does not participate in Raft serves no reads, and neither does one
+    /// that is still replaying its log.
     pub(super) fn read(&mut self, reads: Vec<PendingRead>, result: Result<(), Refusal>) {
         let participates = result.is_ok() || self.shared.replica.damage().participates();
         let is_replaying = result.is_err() && participates && self.is_replaying();
         for PendingRead { ticket, request, slot, since } in reads {
-            let serves_stale = match result {
-                _ if !participates => false,
-                Err(Refusal::NotLeader { .. }) => self.session.read_only || request.is_keyless(),
-                Err(Refusal::Unknown) => request.is_keyless(),
-                _ => false,
-            };
+            let serves_stale = participates
+                && self.session.read_only
+                && matches!(result, Err(Refusal::NotLeader { .. }))
+                && matches!(request, ReadRequest::Query(_));
             self.shared.meters.answered(
                 Kind::Read,
                 since.elapsed(),

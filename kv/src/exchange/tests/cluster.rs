@@ -38,19 +38,22 @@ fn a_node_that_never_knew_a_leader_lists_itself() {
 }
 
 #[test]
-fn a_command_without_a_key_is_answered_by_the_node_that_is_asked() {
+fn scan_and_dbsize_are_stale_only_after_readonly() {
     let mut client = TestClient::new();
     client.send("SET foo 1\r\n");
-    for refusal in [FOLLOWS, NO_LEADER, Refusal::Unknown] {
+    for (refusal, code) in
+        [(FOLLOWS, "-MOVED "), (NO_LEADER, "-CLUSTERDOWN "), (Refusal::Unknown, "-TRYAGAIN ")]
+    {
         client.replica.refuse(refusal);
-        assert_eq!(client.send("DBSIZE\r\n"), ":1\r\n", "{refusal:?}");
-        assert_eq!(
-            client.send("SCAN 0\r\n"),
-            "*2\r\n$1\r\n0\r\n*1\r\n$3\r\nfoo\r\n",
-            "{refusal:?}"
-        );
-        assert!(client.send("GET foo\r\n").starts_with('-'), "{refusal:?}");
+        for read in ["GET foo\r\n", "DBSIZE\r\n", "SCAN 0\r\n"] {
+            let reply = client.send(read);
+            assert!(reply.starts_with(code), "{refusal:?}, {read:?}: {reply:?}");
+        }
     }
+    client.replica.refuse(FOLLOWS);
+    client.send("READONLY\r\n");
+    assert_eq!(client.send("DBSIZE\r\n"), ":1\r\n");
+    assert_eq!(client.send("SCAN 0\r\n"), "*2\r\n$1\r\n0\r\n*1\r\n$3\r\nfoo\r\n");
     // A stopping node serves no reads.
     client.replica.refuse(Refusal::Stopped);
     assert!(client.send("DBSIZE\r\n").starts_with("-CLUSTERDOWN "));
