@@ -33,6 +33,11 @@ pub const DEFAULT_USER: &str = "default";
 /// The user that may also run administrative commands.
 pub const ADMIN_USER: &str = "admin";
 
+/// The bits of [`Access::safeguards`], with their settings. Nodes exchange the bits, so none may
+/// change its meaning.
+pub(crate) const SAFEGUARDS: [(u32, &str); 3] =
+    [(1, "password-file"), (2, "admin-password-file"), (4, "client-tls-authority")];
+
 /// How clients connect and authenticate. The default requires neither TLS nor a password.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -69,6 +74,20 @@ impl Access {
     #[must_use]
     pub fn is_restricted(&self) -> bool {
         self.password.is_some() || self.tls.is_some()
+    }
+
+    /// Returns the checks of clients that are in use, as bits for
+    /// [`NodeBuilder::safeguards`](hardlog_raft::NodeBuilder::safeguards).
+    #[must_use]
+    pub fn safeguards(&self) -> u32 {
+        let has_authority = self.tls.as_ref().is_some_and(|tls| !tls.authorities().is_empty());
+        let in_use = [self.password.is_some(), self.admin_password.is_some(), has_authority];
+        in_use
+            .into_iter()
+            .zip(SAFEGUARDS)
+            .filter(|(is_used, _)| *is_used)
+            .map(|(_, (bit, _))| bit)
+            .sum()
     }
 
     /// Returns whether any password is set.

@@ -139,7 +139,7 @@ pub enum Order {
 pub struct OrderOptions {
     /// The client's address, for the node's log messages.
     pub client: Option<SocketAddr>,
-    /// Whether to skip the safety checks of a removal or a change of address.
+    /// Whether to skip the safety checks of a membership change.
     pub force: bool,
 }
 

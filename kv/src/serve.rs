@@ -100,6 +100,7 @@ fn serve(
     let config = node_config(&settings, tls, output)?;
     let repair = if settings.heal { RepairConfig::default() } else { RepairConfig::off() };
     let node = Node::builder(config).contacts(contacts).repair(repair).policy(settings.policy);
+    let node = node.safeguards(access.safeguards());
     let node = node.start(store).map_err(|why| with_next_step(why, &settings))?;
     if node.handle().status().standing == RecoveryState::Whole {
         output.print(node.recovery_report());

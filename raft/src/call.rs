@@ -62,6 +62,8 @@ impl From<Refused> for ProposeError {
             | Refused::ChangeUnderWay
             | Refused::NotCaughtUp(_)
             | Refused::Change(_)
+            | Refused::LacksSafeguards { .. }
+            | Refused::SafeguardsUnknown(_)
             | Refused::GivenUp => Self::Busy,
             Refused::TooLarge => Self::TooLarge,
         }

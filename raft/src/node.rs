@@ -20,6 +20,7 @@ mod recovery_mode;
 pub(crate) mod recovery_steps;
 mod relocation;
 mod repair;
+mod safeguards;
 mod start;
 pub(crate) mod startup;
 #[cfg(test)]
@@ -40,7 +41,10 @@ pub use self::{
     builder::NodeBuilder, changes::ChangeRequest, config::NodeConfig, futures::Response,
     handle::Handle, peers::Contacts, repair::RepairConfig,
 };
-use self::{iteration::Iteration, peers::Peers, repair::RepairService, start::NodeContext};
+use self::{
+    iteration::Iteration, peers::Peers, repair::RepairService, safeguards::SafeguardCheck,
+    start::NodeContext,
+};
 pub use crate::status::{LeaderChanges, Leadership};
 use crate::{
     call::ProposeError,
@@ -156,6 +160,7 @@ impl Drop for Node {
 /// The state of the Raft thread.
 struct Runner {
     peers: Peers,
+    safeguards: SafeguardCheck,
     driver: Driver,
     config: Config,
     inbox: Arc<Inbox>,
@@ -267,6 +272,9 @@ impl Runner {
             let mut iteration =
                 RealIteration { runner: self, next_tick: &mut next_tick, input, out: &mut out };
             let has_ticked = iteration.run()?;
+            if has_ticked {
+                self.tick_safeguards();
+            }
             self.driver.pump(&mut out)?;
             self.announce_membership();
             self.update_peers();
@@ -323,7 +331,7 @@ impl Runner {
         }
         for request in input.admin_requests {
             if let Some(request) = self.check_addresses(request) {
-                self.driver.admin_request(request);
+                self.check_safeguards(request);
             }
             self.announce_membership();
         }

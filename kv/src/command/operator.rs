@@ -9,7 +9,7 @@ use crate::{
     resp::{Reply, integer},
 };
 
-/// `INFO | LEADER | PEERS | SNAPSHOT | ADD id IP:PORT@RAFTPORT [LEARNER | FORCE] |
+/// `INFO | LEADER | PEERS | SNAPSHOT | ADD id IP:PORT@RAFTPORT [LEARNER] [FORCE] |
 /// REMOVE id [FORCE] | TRANSFER [id]`.
 pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
     let (name, rest) = arguments.split_first().ok_or_else(syntax)?;
@@ -19,20 +19,24 @@ pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
         (b"LEADER", []) => return ask(Raft::Leader),
         (b"PEERS", []) => return ask(Raft::Peers),
         (b"SNAPSHOT", []) => return ask(Raft::Snapshot),
-        (b"ADD", [id, address]) => add(id, address, true)?,
-        (b"ADD", [id, address, learner]) if learner.eq_ignore_ascii_case(b"LEARNER") => {
+        // `Order` has no field for FORCE, so the exchange checks `is_forced`.
+        (b"ADD", [id, address, flags @ ..]) if is_force_or_nothing(flags) => {
+            add(id, address, true)?
+        }
+        (b"ADD", [id, address, learner, flags @ ..])
+            if learner.eq_ignore_ascii_case(b"LEARNER") && is_force_or_nothing(flags) =>
+        {
             add(id, address, false)?
         }
-        (b"REMOVE", [id]) => Order::Remove { id: number(id)? },
-        // `Order` has no field for FORCE, so the exchange checks `is_forced`.
-        (b"ADD", [id, address, force]) if is_force(force) => add(id, address, true)?,
-        (b"REMOVE", [id, force]) if is_force(force) => Order::Remove { id: number(id)? },
+        (b"REMOVE", [id, flags @ ..]) if is_force_or_nothing(flags) => {
+            Order::Remove { id: number(id)? }
+        }
         (b"TRANSFER", []) => Order::Transfer { to: None },
         (b"TRANSFER", [id]) => Order::Transfer { to: Some(number(id)?) },
         _ => {
             return Err(Reply::error(
                 "ERR RAFT supports only INFO, LEADER, PEERS, SNAPSHOT, ADD id IP:PORT@RAFTPORT \
-                 [LEARNER | FORCE], REMOVE id [FORCE], TRANSFER [id] and ENDGRACE",
+                 [LEARNER] [FORCE], REMOVE id [FORCE], TRANSFER [id] and ENDGRACE",
             ));
         }
     };
@@ -53,6 +57,10 @@ pub(crate) fn is_end_grace(request: &[Bytes]) -> bool {
 
 fn is_force(word: &[u8]) -> bool {
     word.eq_ignore_ascii_case(b"FORCE")
+}
+
+fn is_force_or_nothing(words: &[Bytes]) -> bool {
+    words.len() <= 1 && words.iter().all(|word| is_force(word))
 }
 
 fn add(id: &[u8], address: &[u8], votes: bool) -> Result<Order, Reply> {

@@ -44,7 +44,7 @@ pub(super) enum Task {
     EndGrace,
     Order {
         order: Order,
-        /// Whether to skip the safety checks of a removal or a change of address.
+        /// Whether to skip the safety checks of a membership change.
         forced: bool,
     },
 }

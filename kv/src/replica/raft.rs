@@ -21,6 +21,7 @@ use super::{
     ReadDone, Refusal, Replica, Role, Status,
 };
 use crate::{
+    access::SAFEGUARDS,
     members::{Member, Members},
     op::Op,
     store::{Frozen, Store},
@@ -275,6 +276,24 @@ fn change_refusal(change: &Change, error: AdminError) -> OrderRefusal {
             "node {id} is already a member, and a node with another id waits at that address: \
                  add it under its own id, or append FORCE if node {id} has taken over the address"
         )),
+        (_, AdminError::Refused(Refused::LacksSafeguards { id, encryption, application })) => {
+            let lacking = SAFEGUARDS.iter().filter(|(bit, _)| application & bit != 0);
+            let key = encryption.then_some("encryption-key-file");
+            let settings: Vec<_> = key.into_iter().chain(lacking.map(|(_, name)| *name)).collect();
+            OrderRefusal::Senseless(format!(
+                "cannot add node {id}: it would expose the data, because it runs without settings \
+                 that a member has ({}). Start it with them and an empty directory, or append \
+                 FORCE",
+                settings.join(", ")
+            ))
+        }
+        (_, AdminError::Refused(Refused::SafeguardsUnknown(id))) => {
+            OrderRefusal::Senseless(format!(
+                "cannot add node {id}: it has not told the leader whether it has the cluster's \
+                 encryption and passwords. Start it first, with this release and all members in \
+                 its peers, or append FORCE"
+            ))
+        }
         _ => refusal(error),
     }
 }

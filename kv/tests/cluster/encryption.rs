@@ -202,6 +202,43 @@ fn a_running_cluster_is_encrypted_by_replacing_one_member_at_a_time() {
 }
 
 #[test]
+fn a_node_without_the_clusters_key_or_passwords_is_added_only_by_force() {
+    let mut nodes = Nodes::new(5);
+    fs::write(nodes.path("data"), "one").unwrap();
+    fs::write(nodes.path("admin"), "two").unwrap();
+    let all =
+        ["--encryption-key-file old.key", "--password-file data", "--admin-password-file admin"];
+    let spawn = |nodes: &mut Nodes, id, peers: &[u64], flags: String| {
+        let mut command = nodes.program(&nodes.serve(id, peers, &flags));
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        nodes.running.insert(id, ExtraNode(command.spawn().unwrap()));
+    };
+    // Repeats the command until it succeeds or fails with `refusal`. Returns whether it succeeded.
+    let add = |nodes: &Nodes, id: u64, flags: &str, refusal: &str| {
+        let address = format!("{}@{}", nodes.member(id).client(), nodes.member(id).raft_port);
+        let request = format!("RAFT ADD {id} {address} {flags}");
+        until("the reply to RAFT ADD", || {
+            let mut leader = Connection::open(nodes.member(1).client()).ok()?;
+            leader.call(&["AUTH", "admin", "two"]).ok()?;
+            let reply = leader.call(&request.split_whitespace().collect::<Vec<_>>()).ok()?;
+            let is_refused = format!("{reply:?}").contains(refusal);
+            (is_refused || matches!(reply, Reply::Integer(_))).then_some(!is_refused)
+        })
+    };
+    spawn(&mut nodes, 1, &[1], format!("--create {}", all.join(" ")));
+    for (id, lacking) in (2..).zip(all) {
+        let others: Vec<_> = all.into_iter().filter(|flag| *flag != lacking).collect();
+        spawn(&mut nodes, id, &[1, id], format!("--create --join {}", others.join(" ")));
+        let setting = format!("({})", lacking[2..].split(' ').next().unwrap());
+        assert!(!add(&nodes, id, "LEARNER", &setting), "added without {lacking}");
+        assert!(add(&nodes, id, "LEARNER FORCE", &setting));
+    }
+    assert!(!add(&nodes, 5, "", "has not told"), "added although it does not run");
+    spawn(&mut nodes, 5, &[1, 5], format!("--create --join {}", all.join(" ")));
+    assert!(add(&nodes, 5, "LEARNER", "would expose"));
+}
+
+#[test]
 fn the_master_key_is_rotated_with_a_rolling_restart() {
     let (mut nodes, all) = (Nodes::new(3), [1, 2, 3]);
     all.iter().for_each(|id| nodes.start(*id, &all, "--create --encryption-key-file old.key"));

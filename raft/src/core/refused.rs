@@ -37,6 +37,26 @@ pub enum Refused {
     /// The transfer's target did not take over in time. This node is still the leader.
     #[error("the leadership transfer timed out; this node is still the leader")]
     GivenUp,
+    /// The new node would protect the data less than a member does.
+    #[error(
+        "cannot add node {id}: it lacks {what} that a member has; start it with the members' \
+         settings, or force the change",
+        what = if *.encryption { "the encryption" } else { "a safeguard of the application" }
+    )]
+    LacksSafeguards {
+        /// The new node.
+        id: NodeId,
+        /// Whether it lacks encryption.
+        encryption: bool,
+        /// The [bits of the application](crate::NodeBuilder::safeguards) that it lacks.
+        application: u32,
+    },
+    /// A member has safeguards, and the new node has not told the leader whether it has them too.
+    #[error(
+        "cannot add node {0}: it has not told the leader how it protects the data; start it first, \
+         with this release and with all members as its peers, or force the change"
+    )]
+    SafeguardsUnknown(NodeId),
 }
 
 /// A peer sent a message that no correct node sends. Continuing could lose committed entries.

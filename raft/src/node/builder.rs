@@ -16,13 +16,14 @@ pub struct NodeBuilder {
     pub(super) contacts: Contacts,
     pub(super) repair: RepairConfig,
     pub(super) policy: Policy,
+    pub(super) safeguards: u32,
 }
 
 impl Node {
     /// Prepares a node. Unlike [`Node::start`], it repairs a corrupt log from its peers by default.
     pub fn builder(config: NodeConfig) -> NodeBuilder {
         let (contacts, repair, policy) = Default::default();
-        NodeBuilder { config, contacts, repair, policy }
+        NodeBuilder { config, contacts, repair, policy, safeguards: 0 }
     }
 }
 
@@ -40,6 +41,13 @@ impl NodeBuilder {
     /// Sets how the node handles power cuts, slow disks and lagging followers.
     pub fn policy(self, policy: Policy) -> Self {
         Self { policy, ..self }
+    }
+
+    /// Declares how the application protects this node's data, for example with a password. The
+    /// application assigns the bits. A node that lacks a member's bit, or a member's encryption, is
+    /// added only by a [forced](super::ChangeRequest::force) change.
+    pub fn safeguards(self, safeguards: u32) -> Self {
+        Self { safeguards, ..self }
     }
 
     /// Opens the log, restores the state machine and starts the node's threads.

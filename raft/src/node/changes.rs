@@ -37,7 +37,8 @@ impl ChangeRequest {
 
     /// Whether to make the change even if no majority of the new voters is reachable. The cluster
     /// is then unavailable until enough of them return. It also lets a member take an address that a
-    /// joining node has announced.
+    /// joining node has announced, and adds a node without the members'
+    /// [safeguards](super::NodeBuilder::safeguards).
     #[must_use]
     pub fn force(self, force: bool) -> Self {
         Self { force, ..self }

@@ -157,7 +157,8 @@ impl Handle {
     /// automatically later; [`Handle::cluster`] shows their progress.
     ///
     /// A change that would leave no live majority is refused with [`Refused::NotCaughtUp`], which
-    /// names a voter that is down or lagging. [`ChangeRequest::force`] overrides that.
+    /// names a voter that is down or lagging. [`ChangeRequest::force`] overrides that, and also the
+    /// check that a new node has the members' [safeguards](super::NodeBuilder::safeguards).
     ///
     /// `done` runs on a thread of the node and must be quick.
     pub fn change_membership(

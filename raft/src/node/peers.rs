@@ -257,7 +257,9 @@ impl Runner {
                 peers.reached_at.insert(from, address);
                 // This starts each connection, and the peer may have been downgraded.
                 peers.report_arrivals.remove(&from);
+                self.safeguards.announced.remove(&from);
             }
+            Notice::Safeguards(own) => drop(self.safeguards.announced.insert(from, own)),
             Notice::ReportsArrivals => drop(peers.report_arrivals.insert(from)),
             Notice::Silent(who) if self.driver.core().leader() == Some(from) => {
                 self.driver.on_silent_members(&who);

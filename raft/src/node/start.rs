@@ -20,6 +20,7 @@ use super::{
     Contacts, Handle, Node, NodeBuilder, NodeConfig, Peers, RepairConfig, RepairService, Runner,
     recovery_steps::LogInfo,
     relocation,
+    safeguards::SafeguardCheck,
     startup::{OpenedLog, Startup},
     watchdog,
 };
@@ -39,7 +40,7 @@ use crate::{
     status::{RecoveryState, Status, StatusCell},
     tasks::Report,
     trace::EventKind,
-    transport::{Admission, Deliver, Notice, PeerContext, Settings, Transport},
+    transport::{Admission, Deliver, Notice, PeerContext, Safeguards, Settings, Transport},
     view::View,
 };
 
@@ -48,7 +49,7 @@ use crate::{
 const COUNTER_RAISE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result<Node, Error> {
-    let NodeBuilder { config, contacts, repair, policy } = builder;
+    let NodeBuilder { config, contacts, repair, policy, safeguards } = builder;
     config.raft.check()?;
     if config.id == 0 || !config.peers.contains_key(&config.id) {
         return Err(Error::NotAPeer(config.id));
@@ -70,6 +71,7 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
         contacts,
         repair,
         policy,
+        safeguards,
         startup,
         handle,
         threads,
@@ -133,6 +135,8 @@ pub(super) struct NodeContext {
     pub(super) contacts: Contacts,
     pub(super) repair: RepairConfig,
     policy: Policy,
+    /// See [`NodeBuilder::safeguards`].
+    safeguards: u32,
     pub(super) startup: Startup,
     pub(super) handle: Handle,
     /// The worker threads, which are joined at shutdown.
@@ -229,8 +233,7 @@ impl NodeContext {
             };
             Ok((node.transport(&info, parts)?, counters))
         })?;
-        transport.announce(&Notice::Capacity(Config::command_capacity(log.batch_max())));
-        transport.announce(&Notice::ReportsArrivals);
+        let safeguards = self.announce(&transport, &log);
         let (applier, queue) = ApplyQueue::new();
         let worker = Applier {
             machine,
@@ -253,6 +256,7 @@ impl NodeContext {
         Ok(Runner {
             announced: boot.configurations.last().cloned().unwrap_or_default(),
             watchdog: Some(watchdog),
+            safeguards: SafeguardCheck::new(safeguards),
             peers: Peers::new(
                 &self.config,
                 &self.contacts,
@@ -272,6 +276,16 @@ impl NodeContext {
             gauges: RoleGauges::default(),
             context: self,
         })
+    }
+
+    /// Tells the peers what this node can do, and returns the safeguards among that.
+    fn announce(&self, transport: &Transport, log: &Log) -> Safeguards {
+        let encryption = log.mode() == hardlog::Mode::Encrypted;
+        let safeguards = Safeguards { encryption, application: self.safeguards };
+        transport.announce(&Notice::Capacity(Config::command_capacity(log.batch_max())));
+        transport.announce(&Notice::ReportsArrivals);
+        transport.announce(&Notice::Safeguards(safeguards));
+        safeguards
     }
 
     /// Starts the snapshot transfer worker.

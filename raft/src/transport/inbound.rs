@@ -151,6 +151,11 @@ impl Inbound {
         refusals.last = Some((peer, error.to_string()));
     }
 
+    pub(super) fn has_control_connection(&self, peer: NodeId) -> bool {
+        let key = ConnectionKey { peer, purpose: Purpose::CONTROL, access: Access::Full };
+        self.connections().open.contains_key(&key)
+    }
+
     /// Closes all inbound connections of a removed peer.
     pub(super) fn disconnect_peer(&self, peer: NodeId) {
         for (key, (_, socket)) in &self.connections().open {

@@ -68,7 +68,7 @@ pub(crate) use self::{
     admission::{Admission, History},
     endpoint::{Endpoint, Host},
     handshake::{Handshaker, PeerContext},
-    notice::Notice,
+    notice::{Notice, Safeguards},
 };
 use self::{
     dial::Dialler,
@@ -371,6 +371,11 @@ impl Transport {
     /// Returns the address of the last successful connection to `peer`.
     pub(crate) fn last_address(&self, peer: NodeId) -> Option<SocketAddr> {
         self.routes.lock().get(&peer)?.last_address()
+    }
+
+    /// Returns whether the connection on which `peer` sends its notices is open.
+    pub(crate) fn is_connected_from(&self, peer: NodeId) -> bool {
+        self.inbound.has_control_connection(peer)
     }
 
     /// Queues a notice without blocking. It may be lost, and is not sent to a version 3 peer.

@@ -51,6 +51,17 @@ pub(crate) enum Notice {
     Handover(HandoverNotice),
     /// A request for the receiver's free space, or the reply to one.
     Room(RoomNotice),
+    /// How the sender protects its data.
+    Safeguards(Safeguards),
+}
+
+/// How a node protects its data. The order of the fields is part of the wire format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Safeguards {
+    /// Its log is encrypted.
+    pub(crate) encryption: bool,
+    /// The bits that the application has declared.
+    pub(crate) application: u32,
 }
 
 impl Notice {
@@ -70,6 +81,7 @@ impl Notice {
             Self::ReportsArrivals => 10,
             Self::Handover(_) => 11,
             Self::Room(_) => 12,
+            Self::Safeguards(_) => 13,
         }
     }
 
@@ -105,12 +117,13 @@ mod tests {
             Notice::ReportsArrivals,
             Notice::Handover(HandoverNotice::Rate(9)),
             Notice::Room(RoomNotice::Request { len: 9, replicated: Some(4) }),
+            Notice::Safeguards(Safeguards { encryption: true, application: 5 }),
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();
             assert_eq!((bytes[0], notice.kind()), (kind, kind), "the kinds keep their numbers");
             assert_eq!(Notice::decode(&bytes), Some(notice));
-            bytes[0] = 13;
+            bytes[0] = 14;
             assert_eq!(Notice::decode(&bytes), None);
         }
     }

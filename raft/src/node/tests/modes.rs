@@ -21,7 +21,8 @@ use super::{
     repair::{corrupt_snapshots, segments},
 };
 use crate::{
-    Change, Config, Error, Member, Node, NodeConfig, NodeId,
+    AdminError, Change, Config, Error, Member, Node, NodeConfig, NodeId,
+    core::Refused,
     rescue::{Restore, RestoreError},
     status::RecoveryState,
     trace::{Header, Tracer},
@@ -239,6 +240,26 @@ fn add_encrypted_learner(cluster: &mut Cluster) {
     cluster.join(2, listener);
     let add = Change::AddLearner { id: 2, member, promote: false };
     until("the new node is added", || change(&cluster.handle(1), add.clone()).is_ok());
+}
+
+#[test]
+fn a_plain_leader_adds_no_plain_node_once_a_member_is_encrypted() {
+    let mut cluster = Cluster::start(1);
+    cluster.write("x");
+    add_encrypted_learner(&mut cluster);
+    cluster.agree();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let member = Member::at(listener.local_addr().unwrap());
+    cluster.join(3, listener);
+    let leader = cluster.handle(1);
+    let is_refused_with = |expected: Refused| {
+        let add = Change::AddLearner { id: 3, member: member.clone(), promote: false };
+        change(&leader, add).expect_err("the node is plain") == AdminError::Refused(expected)
+    };
+    let lacks_key = Refused::LacksSafeguards { id: 3, encryption: true, application: 0 };
+    until("the node is known to lack a key", || is_refused_with(lacks_key));
+    cluster.shutdown(3);
+    until("a stopped node proves nothing", || is_refused_with(Refused::SafeguardsUnknown(3)));
 }
 
 #[test]
