@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{EntryId, Index};
+use hardlog::{EntryId, Index, Term};
 
 use crate::{core::Refused, membership::Change, message::NodeId};
 
@@ -81,6 +81,8 @@ pub(crate) struct Call<T> {
     received_tick: u64,
     /// Dangles once the caller has stopped waiting, if the caller can tell.
     awaited_by: Option<Weak<()>>,
+    /// The only term in which the command may be appended.
+    term: Option<Term>,
 }
 
 /// The reply handle of a request that the core may refuse.
@@ -148,6 +150,7 @@ impl<T> Call<T> {
             error_on_drop: ProposeError::Stopped,
             received_tick: 0,
             awaited_by: None,
+            term: None,
         }
     }
 
@@ -155,6 +158,16 @@ impl<T> Call<T> {
     pub(crate) fn awaited_by(mut self, caller: &Arc<()>) -> Self {
         self.awaited_by = Some(Arc::downgrade(caller));
         self
+    }
+
+    /// Allows the command to be appended only in `term`.
+    pub(crate) fn only_in_term(mut self, term: Term) -> Self {
+        self.term = Some(term);
+        self
+    }
+
+    pub(crate) fn allows_term(&self, term: Term) -> bool {
+        self.term.is_none_or(|only| only == term)
     }
 
     /// Starts or restarts the call's timeout.

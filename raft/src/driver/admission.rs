@@ -117,6 +117,10 @@ impl Driver {
 
     /// Fails if a command may not even wait in the queue.
     fn check_proposal(&self, proposal: &Proposal, has_waiting: bool) -> Result<(), Refused> {
+        // Checking this once is enough, because the queues are emptied when the term ends.
+        if !proposal.call.allows_term(self.core.term()) {
+            return Err(Refused::NotLeader { leader: self.core.leader() });
+        }
         match self.core.check_command(&proposal.data) {
             Err(Refused::Transferring) => Ok(()),
             // The queue releases commands in bursts, which briefly fill the core's buffers.

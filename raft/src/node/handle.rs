@@ -8,7 +8,7 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use hardlog::{EntryId, Index, LogReader};
+use hardlog::{EntryId, Index, LogReader, Term};
 
 use super::{ChangeRequest, NodeConfig, watchdog::Watchdog};
 use crate::{
@@ -115,6 +115,22 @@ impl Handle {
         D: FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     {
         self.queue_all(commands, ProposalKind::Paced, ProposalKind::Paced);
+    }
+
+    /// As [`Handle::propose_paced`], for a command that the caller has checked against what it
+    /// knows of the log as the leader of `term`. In any other term, the command has no effect and
+    /// fails with [`ProposeError::NotLeader`], even if this node leads again.
+    pub fn propose_paced_in_term(
+        &self,
+        term: Term,
+        data: Bytes,
+        done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
+    ) {
+        let call = self.command_call(&data, done).only_in_term(term);
+        if self.is_full(&self.waiting) {
+            return call.answer(Err(ProposeError::Busy));
+        }
+        self.inbox.propose_all(vec![Proposal { data, call, kind: ProposalKind::Paced }]);
     }
 
     fn queue_all<D>(

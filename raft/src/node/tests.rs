@@ -73,6 +73,26 @@ fn a_follower_redirects_requests_to_the_leader() {
 }
 
 #[test]
+fn a_command_for_one_term_is_refused_after_its_leader_is_elected_again() {
+    let cluster = Cluster::start(3);
+    let propose_in = |term, command: &'static str| {
+        let (sender, result) = std::sync::mpsc::channel();
+        let done = move |reply| drop(sender.send(reply));
+        cluster.handle(1).propose_paced_in_term(term, command.into(), done);
+        result.recv().unwrap()
+    };
+    cluster.lead(1);
+    let earlier = cluster.status(1).term;
+    cluster.lead(2);
+    cluster.lead(1);
+    assert!(matches!(propose_in(earlier, "stale"), Err(crate::ProposeError::NotLeader { .. })));
+    cluster::until("a command is applied", || {
+        propose_in(cluster.status(1).term, "current").is_ok()
+    });
+    assert!(!cluster.commands(1).contains(&"stale".to_owned()));
+}
+
+#[test]
 fn a_read_sees_every_write_that_was_answered_before() {
     let cluster = Cluster::start(3);
     cluster.write("x");
