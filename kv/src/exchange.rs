@@ -52,7 +52,8 @@ use crate::{
     resp::{Decoder, ProtocolError, Reply, reply::put_null_array},
     session::Session,
     shared::Shared,
-    transaction::{Transaction, Watched},
+    transaction::Transaction,
+    watch::Watched,
 };
 
 /// The state of one connection. It has no `Debug`, because its input may hold a password.
@@ -78,7 +79,7 @@ pub(crate) struct Exchange {
     writes: Vec<Proposal>,
     /// The commands queued since MULTI.
     transaction: Option<Transaction>,
-    /// The watched keys and values for the next transaction.
+    /// The watched keys for the next transaction.
     watched: Watched,
     /// This connection's reservation from the client memory budget.
     reservation: Reservation,
@@ -166,8 +167,8 @@ impl Exchange {
                     Ok(answer) => outcome_reply(&answer),
                     Err(refusal) => self.refuse(refusal, Kind::Write, slot),
                 };
-                // `exec` is set for a transaction, whose null result means that a watched key had
-                // changed.
+                // `exec` is set for a transaction, whose null result means that a watched key was
+                // written.
                 match (reply, exec) {
                     (Reply::Null, Some(_)) => self.pipeline.abort(ticket),
                     (Reply::Array(steps), Some(answers)) => {
@@ -406,7 +407,8 @@ impl Exchange {
             (Command::Session(session), None) => return Some(session_task(session)),
             (Command::Unwatch, None) => return Some(Task::Unwatch),
             (Command::Watch { keys, slot }, None) => {
-                return Some(Task::Read { request: ReadRequest::Watch(keys), slot });
+                let request = ReadRequest::Watch { keys, term: self.shared.replica.status().term };
+                return Some(Task::Read { request, slot });
             }
             (Command::Order(order), None) => return Some(Task::Order { order, forced }),
             (Command::Read { query, slot }, None) => {

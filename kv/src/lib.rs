@@ -45,5 +45,6 @@ pub mod store;
 pub mod tls;
 mod topology;
 mod transaction;
+mod watch;
 
 pub use hardlog_kv_op::{op, wire};

@@ -43,7 +43,7 @@ enum ReplySlot {
 #[derive(Debug, PartialEq)]
 pub(crate) enum Next {
     Reply(Reply),
-    /// An EXEC that was aborted because a watched key changed.
+    /// An EXEC that was aborted because a watched key was written.
     Aborted,
     /// A read to evaluate now. Evaluating lazily keeps large replies from piling up in memory.
     Ask(ReadRequest),
@@ -53,8 +53,12 @@ pub(crate) enum Next {
 #[derive(Debug, PartialEq)]
 pub(crate) enum ReadRequest {
     Query(Query),
-    /// Records the current values of keys for WATCH.
-    Watch(Vec<Bytes>),
+    /// Starts to watch keys.
+    Watch {
+        keys: Vec<Bytes>,
+        /// The node's term before the read check.
+        term: u64,
+    },
 }
 
 impl ReadRequest {
@@ -62,7 +66,7 @@ impl ReadRequest {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Query(query) => query.request_len(),
-            Self::Watch(keys) => keys.iter().map(|key| key.len() + 32).sum(),
+            Self::Watch { keys, .. } => keys.iter().map(|key| key.len() + 32).sum(),
         }
     }
 }

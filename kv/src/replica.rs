@@ -51,8 +51,14 @@ impl fmt::Debug for Proposal {
 
 /// The local node of a replicated log.
 pub trait Replica: Send + Sync + 'static {
-    /// Proposes writes in order, as one batch if possible.
+    /// Proposes writes in order and after those of earlier calls, as one batch if possible.
     fn propose(&self, proposals: Vec<Proposal>);
+    /// Like [`Replica::propose`], but the write must be appended in `term` or not at all. WATCH
+    /// relies on that, so the default suits only a replica whose leader never changes.
+    fn propose_in_term(&self, term: u64, proposal: Proposal) {
+        let _ = term;
+        self.propose(vec![proposal]);
+    }
     /// Calls `done` once the local store is recent enough for a linearizable read.
     fn read(&self, done: ReadDone);
     /// Returns the node's Raft status.

@@ -26,6 +26,7 @@ use crate::{
     replica::{Replica, Role},
     resp::Reply,
     store::{Summary, View},
+    watch::Proposer,
 };
 
 /// The upper bound for `max-clients`.
@@ -69,6 +70,7 @@ pub(crate) enum Phase {
 pub(crate) struct Shared {
     pub(crate) id: u64,
     pub(crate) replica: Arc<dyn Replica>,
+    pub(crate) proposer: Proposer,
     pub(crate) view: View,
     /// The configured nodes, which this node was started with. The current membership may differ.
     pub(crate) known: Members,
@@ -125,6 +127,7 @@ impl Shared {
                 false => OnceLock::new(),
             },
             replica,
+            proposer: Proposer::default(),
             view,
             known,
             started: Instant::now(),

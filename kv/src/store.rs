@@ -12,14 +12,15 @@ mod apply;
 mod keyspace;
 mod machine;
 mod snapshot;
+mod watches;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 
-pub(crate) use self::machine::DROPPED_REPLY;
 use self::machine::Serials;
 pub use self::{keyspace::Keyspace, machine::Machine, snapshot::Frozen};
+pub(crate) use self::{machine::DROPPED_REPLY, watches::KeyWatch};
 use crate::{op::Op, outcome::Outcome, wire::DecodeError};
 
 /// The write handle of the store, owned by the Raft node.

@@ -12,20 +12,17 @@
 //! Commands such as PING and ECHO are evaluated on arrival, and their replies are merged into the
 //! reply to EXEC.
 //!
-//! The values that WATCH read are stored in the entry, which has no effect if any of them differs
-//! when it is applied. The state machine therefore needs no watch state. Unlike in Redis, a key
-//! that was changed and changed back counts as unchanged.
-
-use std::collections::BTreeMap;
+//! [`crate::watch`] decides whether a watched key aborts the transaction.
 
 use bytes::{Bytes, BytesMut};
 
 use crate::{
     command::Command,
     limits::{COMMAND_MAX, STEPS_MAX},
-    op::{self, EXEC_HEADER_LEN, Op, Step, When},
+    op::{self, EXEC_HEADER_LEN, Op, Step},
     resp::Reply,
     slot,
+    watch::Watched,
 };
 
 /// Returns whether a write can increase the size of the store.
@@ -110,23 +107,19 @@ impl Transaction {
 
     /// Returns the entry to propose, the slot of its first key and the precomputed replies. Returns
     /// the final reply as `Err` if there is nothing to propose.
-    pub(crate) fn finish(self, watched: Watched) -> Result<(Bytes, u16, Answers), Reply> {
+    pub(crate) fn finish(self, watched: &Watched) -> Result<(Bytes, u16, Answers), Reply> {
         if self.aborted {
             return Err(Reply::error(
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         }
-        // Even without a step, the reply tells the client whether the watched keys have changed.
-        if self.count == 0 && watched.found.is_empty() {
+        // Even without a step, the reply tells the client whether a watched key was written.
+        if self.count == 0 && watched.first().is_none() {
             return Err(self.answers.merge(Vec::new()));
         }
-        let len = EXEC_HEADER_LEN + watched.bytes + self.steps.len();
-        if len > COMMAND_MAX {
-            return Err(Reply::error("ERR transaction and watched values longer than 16 MiB"));
-        }
-        let slot = self.slot.or_else(|| watched.found.keys().next().map(|key| slot::slot(key)));
-        let mut entry = BytesMut::with_capacity(len);
-        op::put_exec(&mut entry, &watched.conditions(), self.count);
+        let slot = self.slot.or_else(|| watched.first().map(|key| slot::slot(key)));
+        let mut entry = BytesMut::with_capacity(EXEC_HEADER_LEN + self.steps.len());
+        op::put_exec(&mut entry, &[], self.count);
         entry.extend_from_slice(&self.steps);
         Ok((entry.freeze(), slot.unwrap_or(0), self.answers))
     }
@@ -155,35 +148,5 @@ impl Answers {
         }
         all.extend(replies.map(|(_, answer)| answer));
         Reply::Array(all)
-    }
-}
-
-/// The watched keys and the values that WATCH read.
-#[derive(Debug, Default)]
-pub(crate) struct Watched {
-    found: BTreeMap<Bytes, Option<Bytes>>,
-    bytes: usize,
-}
-
-impl Watched {
-    /// Records a key's value. If the key is already watched, the first value is kept.
-    pub(crate) fn add(&mut self, key: Bytes, value: Option<Bytes>) {
-        // An encoded condition has two 4-byte lengths and one byte for its kind.
-        const CONDITION_OVERHEAD: usize = 9;
-        let bytes = CONDITION_OVERHEAD + key.len() + value.as_ref().map_or(0, Bytes::len);
-        if let std::collections::btree_map::Entry::Vacant(place) = self.found.entry(key) {
-            place.insert(value);
-            self.bytes += bytes;
-        }
-    }
-
-    /// Returns the bytes held, which is also an upper bound on what they add to the entry.
-    pub(crate) fn held(&self) -> usize {
-        self.bytes
-    }
-
-    fn conditions(self) -> Vec<(Bytes, When)> {
-        let when = |value: Option<Bytes>| value.map_or(When::Missing, When::Equal);
-        self.found.into_iter().map(|(key, value)| (key, when(value))).collect()
     }
 }

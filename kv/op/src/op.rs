@@ -97,7 +97,7 @@ pub enum Op {
     },
     /// A transaction that runs only if all conditions hold.
     ExecIf {
-        /// The watched keys and the state in which WATCH found them.
+        /// The keys, and the state that each must have.
         conditions: Vec<(Bytes, When)>,
         /// The steps, in execution order.
         steps: Vec<Step>,

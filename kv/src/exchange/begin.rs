@@ -16,7 +16,9 @@ use crate::{
     meters::Pending,
     replica::{Kind, OrderDone, OrderOptions, OrderRefusal, Proposal, Refusal},
     resp::Reply,
-    transaction::{Answers, Watched},
+    shared::Shared,
+    transaction::Answers,
+    watch::Watched,
 };
 
 impl Exchange {
@@ -49,15 +51,15 @@ impl Exchange {
         match task {
             Task::Write { entry, slot, exec } => return self.begin_write(entry, slot, exec),
             Task::Exec(transaction) => {
-                let watched = std::mem::take(&mut self.watched);
                 let may_add = transaction.may_add();
-                match transaction.finish(watched) {
+                match transaction.finish(&self.watched) {
                     Ok(_) if may_add && self.shared.is_full() => self.pipeline.push(full()),
                     Ok((entry, slot, answers)) => {
                         return self.begin(transaction_task(entry, slot, answers));
                     }
                     Err(reply) => self.pipeline.push(reply),
                 }
+                self.watched = Watched::default();
             }
             Task::Unwatch => {
                 self.watched = Watched::default();
@@ -119,11 +121,24 @@ impl Exchange {
         let result = Err(Refusal::Unknown);
         let since = Instant::now();
         let in_flight = Some((permit, self.shared.meters.proposed()));
+        let is_transaction = exec.is_some();
         let event = Event::Written { ticket, slot, exec, since, result, reservation: None };
         let mut answer = self.answer(event, in_flight);
         let budget = Arc::clone(&self.shared.budget);
         let done = Box::new(move |outcome| answer.written(outcome, &budget));
-        self.writes.push(Proposal { entry, done });
+        let proposal = Proposal { entry, done };
+        if is_transaction && self.watched.first().is_some() {
+            debug_assert!(self.writes.is_empty(), "EXEC waits for all earlier requests");
+            let Shared { proposer, replica, view, .. } = &*self.shared;
+            proposer.propose_watched(
+                &**replica,
+                view,
+                &std::mem::take(&mut self.watched),
+                proposal,
+            );
+        } else {
+            self.writes.push(proposal);
+        }
         None
     }
 
@@ -145,7 +160,7 @@ impl Exchange {
     /// Proposes all started writes together, so that they share one log batch and one sync.
     pub(super) fn propose(&mut self) {
         if !self.writes.is_empty() {
-            self.shared.replica.propose(std::mem::take(&mut self.writes));
+            self.shared.proposer.propose(&*self.shared.replica, std::mem::take(&mut self.writes));
         }
     }
 

@@ -79,11 +79,8 @@ impl Exchange {
         }
         let reply = match request {
             ReadRequest::Query(query) => keyspace.answer(&query).reply(),
-            ReadRequest::Watch(keys) => {
-                for key in keys {
-                    let value = keyspace.get(&key);
-                    self.watched.add(key, value);
-                }
+            ReadRequest::Watch { keys, term } => {
+                keys.iter().for_each(|key| self.watched.add(key, term, &keyspace));
                 Reply::OK
             }
         };

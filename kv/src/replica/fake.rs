@@ -29,6 +29,7 @@ struct State {
     held: Vec<Call>,
     refusal: Option<Refusal>,
     last_leader: Option<u64>,
+    term: u64,
     applied: u64,
     /// The commit index, if it is ahead of `applied`.
     commit: u64,
@@ -56,6 +57,7 @@ impl Default for FakeReplica {
             held: Vec::new(),
             refusal: None,
             last_leader: Some(1),
+            term: 7,
             applied: 0,
             commit: 0,
             read_calls: 0,
@@ -79,6 +81,11 @@ impl FakeReplica {
     /// Reports `commit` as the commit index until that many writes are applied.
     pub(crate) fn set_commit(&self, commit: u64) {
         self.state.lock().unwrap().commit = commit;
+    }
+
+    /// Starts a later term.
+    pub(crate) fn next_term(&self) {
+        self.state.lock().unwrap().term += 1;
     }
 
     /// Undoes [`refuse`](Self::refuse).
@@ -180,7 +187,7 @@ impl FakeReplica {
             (Call::Read(done), None) => done(Ok(())),
             (Call::Write(op, done), None) => {
                 state.applied += 1;
-                let command = Command { index: state.applied, term: 7, data: op };
+                let command = Command { index: state.applied, term: state.term, data: op };
                 let answer = state.store.apply(&[command]).pop().unwrap();
                 done(Ok(answer));
             }
@@ -252,7 +259,7 @@ impl Replica for FakeReplica {
         };
         let (commit, applied) = (state.commit.max(state.applied), state.applied);
         let last = commit;
-        let (first, incarnation, snapshot) = (1, 3, 0);
-        Status { id: 1, role, term: 7, leader, commit, applied, first, last, incarnation, snapshot }
+        let (term, first, incarnation, snapshot) = (state.term, 1, 3, 0);
+        Status { id: 1, role, term, leader, commit, applied, first, last, incarnation, snapshot }
     }
 }

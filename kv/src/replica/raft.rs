@@ -67,6 +67,11 @@ impl Replica for RaftReplica {
         }));
     }
 
+    fn propose_in_term(&self, term: u64, Proposal { entry, done }: Proposal) {
+        let done = move |result: Result<Bytes, ProposeError>| done(result.map_err(Refusal::from));
+        self.handle.propose_paced_in_term(term, entry, done);
+    }
+
     fn read(&self, done: ReadDone) {
         if self.broken_reads && self.handle.status().role == RoleName::Leader {
             return done(Ok(()));

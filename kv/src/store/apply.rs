@@ -62,6 +62,27 @@ pub(super) fn apply(keyspace: &mut Keyspace, op: Op) -> Outcome {
     }
 }
 
+impl Keyspace {
+    /// Returns whether `op`, if it were applied now, could write a key that `is_watched` selects.
+    pub(crate) fn may_write(&self, op: &Op, is_watched: &impl Fn(&Bytes) -> bool) -> bool {
+        let is_removed = |key: &Bytes| is_watched(key) && self.contains(key);
+        match op {
+            Op::Set { key, .. }
+            | Op::Incr { key }
+            | Op::Add { key, .. }
+            | Op::Append { key, .. } => is_watched(key),
+            Op::MSet { pairs } => pairs.iter().any(|(key, _)| is_watched(key)),
+            Op::SetIf { key, when, .. } => is_watched(key) && holds(self.get(key).as_ref(), when),
+            Op::Del { keys } => keys.iter().any(is_removed),
+            Op::GetDel { key } => is_removed(key),
+            // The first step that writes a key still finds its present value.
+            Op::Exec { steps } | Op::ExecIf { steps, .. } => steps
+                .iter()
+                .any(|step| matches!(step, Step::Do(op) if self.may_write(op, is_watched))),
+        }
+    }
+}
+
 fn holds(value: Option<&Bytes>, when: &When) -> bool {
     match when {
         When::Always => true,

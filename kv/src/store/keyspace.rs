@@ -12,6 +12,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 
+use super::watches::{KeyWatch, Watches};
+
 const SHARD_BITS: u32 = 10;
 const SHARD_COUNT: usize = 1 << SHARD_BITS;
 
@@ -29,11 +31,13 @@ pub struct Keyspace {
     bytes: u64,
     /// Whether this is the placeholder for a snapshot that is being loaded.
     loading: bool,
+    watches: Watches,
 }
 
 impl Default for Keyspace {
     fn default() -> Self {
-        Self { shards: vec![Arc::default(); SHARD_COUNT], len: 0, bytes: 0, loading: false }
+        let shards = vec![Arc::default(); SHARD_COUNT];
+        Self { shards, len: 0, bytes: 0, loading: false, watches: Watches::default() }
     }
 }
 
@@ -84,6 +88,16 @@ impl Keyspace {
         self.shards.get(shard_of(key)).is_some_and(|shard| shard.contains_key(key))
     }
 
+    /// Starts to watch a key for writes.
+    pub(crate) fn watch(&self, key: Bytes) -> KeyWatch {
+        self.watches.watch(key)
+    }
+
+    /// Returns whether the key was set or removed since the watch began.
+    pub(crate) fn was_written(&self, watch: &KeyWatch) -> bool {
+        self.watches.was_written(watch)
+    }
+
     /// Sets a key. The key and value are copied, because they are slices of a log entry and would
     /// otherwise keep its entire batch in memory.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) {
@@ -94,6 +108,7 @@ impl Keyspace {
     pub(super) fn insert_own(&mut self, key: &[u8], value: Bytes) {
         let Some(shard) = self.shards.get_mut(shard_of(key)) else { return };
         let shard = Arc::make_mut(shard);
+        self.watches.count_write(key);
         self.bytes += value.len() as u64;
         if let Some(old) = shard.get_mut(key) {
             self.bytes -= old.len() as u64;
@@ -121,6 +136,7 @@ impl Keyspace {
         buffer.extend_from_slice(suffix);
         *value = buffer.freeze();
         self.bytes += suffix.len() as u64;
+        self.watches.count_write(key);
     }
 
     /// Removes a key and returns whether it existed.
@@ -131,6 +147,7 @@ impl Keyspace {
         }
         let Some(shard) = self.shards.get_mut(shard_of(key)) else { return false };
         let Some(value) = Arc::make_mut(shard).remove(key) else { return false };
+        self.watches.count_write(key);
         self.len -= 1;
         self.bytes -= (key.len() + value.len()) as u64;
         true

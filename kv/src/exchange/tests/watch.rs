@@ -1,4 +1,4 @@
-//! Tests of WATCH, which aborts a transaction if a watched key has changed.
+//! Tests of WATCH, which aborts a transaction if a watched key was written.
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn changing_deleting_or_creating_a_watched_key_aborts_exec() {
 }
 
 #[test]
-fn the_first_watched_value_applies_until_unwatch_or_discard() {
+fn the_first_watch_applies_until_unwatch_or_discard() {
     let mut client = TestClient::new();
     let mut other = client.another();
     client.send("SET a 1\r\nWATCH a\r\n");
@@ -72,17 +72,14 @@ fn pipelined_watch_and_exec_run_in_order() {
 }
 
 #[test]
-fn watched_values_count_toward_the_transaction_limit() {
+fn watched_keys_count_against_the_memory_budget() {
     let mut client = TestClient::new();
-    let value = "v".repeat(6 << 20);
-    for key in ["a", "b", "c"] {
-        let set = format!("*3\r\n$3\r\nSET\r\n$1\r\n{key}\r\n${}\r\n{value}\r\n", value.len());
-        assert_eq!(client.send(&set), "+OK\r\n");
+    for number in 0..20 {
+        assert_eq!(client.send(&format!("WATCH {number}{}\r\n", "k".repeat(60_000))), "+OK\r\n");
     }
-    client.send("WATCH a b c\r\n");
-    assert!(client.used() > 16 << 20, "watched values count against the budget: {}", client.used());
-    let output = client.send(SET_B);
-    assert!(output.contains("-ERR transaction and watched values longer"), "{output}");
+    client.send("PING\r\n");
+    assert!(client.used() > 1 << 20, "{}", client.used());
+    assert_eq!(client.send(SET_B), DONE);
     client.send("PING\r\n");
     assert_eq!(client.used(), 0);
 }
@@ -101,4 +98,111 @@ fn watch_applies_to_a_transaction_without_data_commands() {
         other.send("SET a 1\r\n");
         assert_eq!(client.send(&transaction), format!("+OK\r\n{queued}*-1\r\n"));
     }
+}
+
+/// Commands, and whether they write `a`, whose value is 1, or `missing`.
+const WRITES: [(&str, bool); 17] = [
+    ("SET a 1", true),
+    ("SET missing 1\r\nDEL missing", true),
+    ("GETDEL a\r\nSETNX a 1", true),
+    ("DEL c a\r\nSET a 1", true),
+    ("MSET c 1 a 1", true),
+    ("INCR a\r\nDECR a", true),
+    ("INCRBY a 0", true),
+    ("APPEND a ''", true),
+    ("CAS a 1 1", true),
+    ("MULTI\r\nGET a\r\nSET a 1\r\nEXEC", true),
+    ("SESSION 1 1 SET a 1", true),
+    ("SET c 1", false),
+    ("SETNX a 2", false),
+    ("CAS a 2 3", false),
+    ("SET missing 1 XX", false),
+    ("DEL missing\r\nGETDEL missing", false),
+    ("MULTI\r\nGET a\r\nSET c 1\r\nEXEC", false),
+];
+
+/// Returns a client and another one of the same server, which has the session 1 and the key `a`.
+fn two_clients() -> (TestClient, TestClient) {
+    let mut client = TestClient::new();
+    assert_eq!(client.send("SESSION OPEN\r\nSET a 1\r\n"), ":1\r\n+OK\r\n");
+    let other = client.another();
+    (client, other)
+}
+
+#[test]
+fn any_write_aborts_exec_even_if_the_value_is_the_same_afterwards() {
+    for (commands, is_write) in WRITES {
+        let (mut client, mut other) = two_clients();
+        client.send("WATCH a missing\r\n");
+        other.send(&format!("{commands}\r\n"));
+        assert_eq!(client.send(SET_B), if is_write { NOT_DONE } else { DONE }, "{commands}");
+        assert_eq!(client.send("EXISTS b\r\n") == ":0\r\n", is_write, "{commands}");
+    }
+}
+
+#[test]
+fn a_write_that_precedes_exec_in_the_log_aborts_it_although_it_is_not_applied_yet() {
+    for (commands, is_write) in WRITES {
+        let (mut client, mut other) = two_clients();
+        client.send("WATCH a missing\r\n");
+        client.replica.hold();
+        other.send(&format!("{commands}\r\n"));
+        let mut output = client.send(SET_B);
+        client.replica.release();
+        output.push_str(&client.send(""));
+        assert_eq!(output, if is_write { NOT_DONE } else { DONE }, "{commands}");
+    }
+}
+
+#[test]
+fn a_write_with_an_unknown_outcome_aborts_exec_until_a_later_write_is_applied() {
+    for (refusal, first) in [(Refusal::Unknown, NOT_DONE), (Refusal::Busy, DONE)] {
+        let (mut client, mut other) = two_clients();
+        client.replica.refuse(refusal);
+        other.send("SET a 1\r\n");
+        client.replica.lead();
+        for expected in [first, DONE] {
+            client.send("WATCH a\r\n");
+            assert_eq!(client.send(SET_B), expected, "{refusal:?}");
+        }
+    }
+}
+
+#[test]
+fn a_watch_outlives_other_watches_of_its_key_and_ignores_earlier_writes() {
+    let (mut client, mut other) = two_clients();
+    client.send("WATCH a\r\n");
+    other.send("WATCH a\r\nUNWATCH\r\nSET a 1\r\nWATCH a\r\n");
+    assert_eq!(client.send(SET_B), NOT_DONE);
+    assert_eq!(other.send(SET_B), DONE);
+}
+
+#[test]
+fn loading_a_snapshot_aborts_exec() {
+    let (mut client, _) = two_clients();
+    client.send("WATCH a\r\n");
+    client.replica.reinstall(0).unwrap();
+    assert_eq!(client.send(SET_B), NOT_DONE);
+}
+
+#[test]
+fn a_follower_redirects_watch_even_after_readonly() {
+    let (mut client, _) = two_clients();
+    client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
+    assert!(client.send("READONLY\r\nWATCH a\r\n").starts_with("+OK\r\n-MOVED "));
+}
+
+#[test]
+fn a_new_term_aborts_exec_because_another_leader_may_have_appended_a_write() {
+    let (mut client, _) = two_clients();
+    client.replica.hold();
+    client.send("WATCH a\r\n");
+    client.replica.release();
+    client.replica.next_term();
+    assert_eq!(client.send("WATCH c\r\n"), "+OK\r\n");
+    client.replica.release();
+    let mut output = client.send(SET_B);
+    client.replica.release();
+    output.push_str(&client.send(""));
+    assert_eq!(output, format!("+OK\r\n{NOT_DONE}"));
 }

@@ -1,0 +1,158 @@
+//! WATCH: aborts a transaction if an entry between the WATCH and the transaction writes a watched key.
+//!
+//! The leader decides this before it proposes the transaction, so the entry needs no condition and
+//! every release applies it alike. Each entry in between is one of these:
+//!
+//! | Entry | How it is noticed |
+//! |---|---|
+//! | Applied on this node | The store counts the writes to watched keys |
+//! | Proposed by this node, and not applied yet | [`Proposer`] has it, and predicts its writes |
+//! | Appended by another leader | The term has changed since the WATCH |
+//!
+//! The read check of the WATCH ensures that the entries of earlier terms are applied.
+//!
+//! INVARIANT: every write of a client is proposed through [`Proposer`], and reaches the log in the
+//! order of its number, or not at all.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use hardlog_raft::sessions::Request;
+
+use crate::{
+    op::{Op, When},
+    replica::{Proposal, Refusal, Replica},
+    store::{KeyWatch, Keyspace, View},
+};
+
+/// The memory per watched key besides its bytes, in the connection and in the store.
+const KEY_OVERHEAD: usize = 256;
+
+/// The keys that a connection watches.
+#[derive(Debug, Default)]
+pub(crate) struct Watched {
+    keys: BTreeMap<Bytes, KeyWatch>,
+    /// The node's term before the read check of the first WATCH.
+    term: u64,
+    bytes: usize,
+}
+
+impl Watched {
+    /// Watches a key, unless it is watched already.
+    pub(crate) fn add(&mut self, key: &[u8], term: u64, keyspace: &Keyspace) {
+        if self.keys.is_empty() {
+            self.term = term;
+        }
+        if !self.keys.contains_key(key) {
+            // A slice would keep the receive buffer alive.
+            let key = Bytes::copy_from_slice(key);
+            self.bytes += KEY_OVERHEAD + key.len();
+            self.keys.insert(key.clone(), keyspace.watch(key));
+        }
+    }
+
+    /// Returns one of the keys, if there are any.
+    pub(crate) fn first(&self) -> Option<&Bytes> {
+        self.keys.keys().next()
+    }
+
+    /// Returns the approximate bytes of memory in use.
+    pub(crate) fn held(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns whether a key was written, or may be written by the entries `in_flight`.
+    ///
+    /// Each entry is judged by the present values. That is enough, because a watched key keeps its
+    /// value until the first entry that writes it.
+    fn is_written(&self, keyspace: &Keyspace, in_flight: &[Bytes]) -> bool {
+        let is_watched = |key: &Bytes| self.keys.contains_key(key);
+        let mut ops = in_flight.iter().filter_map(op_of);
+        self.keys.values().any(|watch| keyspace.was_written(watch))
+            || ops.any(|op| keyspace.may_write(&op, &is_watched))
+    }
+}
+
+/// Passes the writes of all connections to the replica, and keeps those that may still be applied.
+#[derive(Debug, Default)]
+pub(crate) struct Proposer {
+    /// The number of the next write. Its lock is held until the replica has the write. Callbacks
+    /// never take it, because the replica may call them at once.
+    next_number: Mutex<u64>,
+    in_flight: Arc<Mutex<BTreeMap<u64, Bytes>>>,
+}
+
+impl Proposer {
+    /// Proposes writes in order.
+    pub(crate) fn propose(&self, replica: &dyn Replica, proposals: Vec<Proposal>) {
+        let mut next_number = lock(&self.next_number);
+        let track = |proposal| self.track(&mut next_number, proposal);
+        replica.propose(proposals.into_iter().map(track).collect());
+    }
+
+    /// Proposes a transaction or, if a watched key is written before it, an entry without effect
+    /// whose outcome is null. The client thus learns of the abort only once it can read that write.
+    pub(crate) fn propose_watched(
+        &self,
+        replica: &dyn Replica,
+        view: &View,
+        watched: &Watched,
+        transaction: Proposal,
+    ) {
+        let mut next_number = lock(&self.next_number);
+        // Copy these first: the store has counted an entry by the time that it leaves the list.
+        let in_flight: Vec<_> = lock(&self.in_flight).values().cloned().collect();
+        let is_written = watched.is_written(&view.read(), &in_flight);
+        if is_written || replica.status().term != watched.term {
+            let aborted = Proposal { entry: aborted_entry(), ..transaction };
+            replica.propose(vec![self.track(&mut next_number, aborted)]);
+        } else {
+            replica.propose_in_term(watched.term, self.track(&mut next_number, transaction));
+        }
+    }
+
+    /// Keeps the entry until it is applied, or known to have no effect.
+    fn track(&self, next_number: &mut u64, Proposal { entry, done }: Proposal) -> Proposal {
+        let number = *next_number;
+        *next_number += 1;
+        lock(&self.in_flight).insert(number, entry.clone());
+        let in_flight = Arc::clone(&self.in_flight);
+        let done = move |result: Result<Bytes, Refusal>| {
+            let mut entries = lock(&in_flight);
+            match result {
+                // Every earlier write has been applied or lost, even if its outcome was unknown.
+                Ok(_) => {
+                    while let Some(first) = entries.first_entry().filter(|it| *it.key() <= number) {
+                        first.remove();
+                    }
+                }
+                Err(Refusal::Unknown) => {}
+                Err(_) => drop(entries.remove(&number)),
+            }
+            drop(entries);
+            done(result);
+        };
+        Proposal { entry, done: Box::new(done) }
+    }
+}
+
+fn op_of(entry: &Bytes) -> Option<Op> {
+    match Request::decode(entry).ok()? {
+        Request::Plain(data) | Request::Command { data, .. } => Op::decode(data).ok(),
+        Request::Open | Request::Close { .. } => None,
+    }
+}
+
+/// Returns an empty transaction whose conditions contradict each other.
+fn aborted_entry() -> Bytes {
+    let conditions = vec![(Bytes::new(), When::Missing), (Bytes::new(), When::Present)];
+    Request::Plain(Op::ExecIf { conditions, steps: Vec::new() }.encode()).encode()
+}
+
+/// Ignores poisoning, because no update under these locks can panic halfway.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
