@@ -1,7 +1,7 @@
 //! A disk loses part of a synced batch, and leaves other bytes with the same CRCs in its place.
 //!
-//! Only the batch's digest shows this. Once a scan has seen that, no read, rewrite or repair may
-//! pass the old bytes on.
+//! Only the batch's digest shows this. No read, rewrite or repair may pass the old bytes on, even if
+//! the loss also cuts a payload, whose CRC then seems to explain the mismatch.
 
 use std::sync::{
     Arc,
@@ -9,17 +9,17 @@ use std::sync::{
 };
 
 use hardlog::{
-    Entry, Error, GroupBatch, Groups, HardState, Log, OnDamage, Options,
-    fs::{Dir, sim::SimFs},
+    Batch, Class, Entry, Error, GroupBatch, Groups, HardState, Log, OnDamage, Options,
+    fs::{Dir, Fs, sim::SimFs},
     inspect::{Outcome, VerifyOptions, verify},
     layout::segment_name,
     repair::RepairOptions,
 };
 use hardlog_effort::payloads::Payloads;
 use hardlog_tests::{
-    files,
+    evidence, files,
     intercept::{CallKind, Intercepted},
-    repair::repair,
+    repair::{accepting, repair},
 };
 
 const PAYLOAD_LEN: usize = 200;
@@ -32,12 +32,25 @@ struct Store {
     /// With 0, the default log has all entries. Otherwise the groups share them.
     group_count: u64,
     compression: bool,
+    /// Whether the damage also makes another payload of the batch fail its CRC.
+    cuts_record: bool,
 }
 
 /// With eight groups, the index locates each entry without its batch header.
 fn stores() -> impl Iterator<Item = Store> {
-    let both = |group_count| [false, true].map(|compression| Store { group_count, compression });
-    [0, 2, 8].into_iter().flat_map(both)
+    let flags = [(false, false), (false, true), (true, false), (true, true)];
+    [0, 2, 8].into_iter().flat_map(move |group_count| {
+        flags.map(|(compression, cuts_record)| Store { group_count, compression, cuts_record })
+    })
+}
+
+/// Replaces the first occurrence of `old` in a segment with `new`, or its start if that is shorter.
+fn overwrite(fs: &SimFs, segment: u64, old: &[u8], new: &[u8]) {
+    let name = segment_name(segment);
+    let mut bytes = fs.read_file(Dir::Root, &name).unwrap();
+    let at = files::find_all(&bytes, old).next().unwrap();
+    bytes[at..at + new.len()].copy_from_slice(new);
+    fs.write_file(Dir::Root, &name, &bytes);
 }
 
 fn payload(id: u64) -> Vec<u8> {
@@ -92,16 +105,25 @@ impl Store {
         fs
     }
 
-    /// Replaces one payload of the damaged round with another that has the same CRC.
     fn damaged(self, is_sealed: bool) -> SimFs {
         let fs = self.create(1, is_sealed);
-        let lost = self.entries(self.group_count, DAMAGED_ROUND).remove(0).payload;
-        let name = segment_name(if self.group_count == 0 { 1 } else { 2 });
-        let mut bytes = fs.read_file(Dir::Root, &name).unwrap();
-        let at = files::find_all(&bytes, &lost).next().unwrap();
-        bytes[at..at + PAYLOAD_LEN].copy_from_slice(&payload(u64::MAX));
-        fs.write_file(Dir::Root, &name, &bytes);
+        self.damage(&fs);
         fs
+    }
+
+    /// Replaces one payload of the damaged round with another that has the same CRC.
+    fn damage(self, fs: &SimFs) {
+        let segment = if self.group_count == 0 { 1 } else { 2 };
+        let lost = self.entries(self.group_count, DAMAGED_ROUND).remove(0).payload;
+        overwrite(fs, segment, &lost, &payload(u64::MAX));
+        if self.cuts_record {
+            overwrite(fs, segment, &self.cut_entry().1.payload, &[0; 20]);
+        }
+    }
+
+    fn cut_entry(self) -> (u64, Entry) {
+        let key = *self.keys().start();
+        (key, self.entries(key, DAMAGED_ROUND).pop().unwrap())
     }
 
     fn open(self, fs: &SimFs) -> Groups {
@@ -145,7 +167,7 @@ fn verify_names_the_digest() {
 
 #[test]
 fn an_open_serves_no_log_with_such_a_batch_in_the_newest_segment() {
-    for store in stores() {
+    for store in stores().filter(|store| !store.cuts_record) {
         let opened = Groups::open_on(Arc::new(store.damaged(false)), store.options());
         let log = opened.and_then(|(groups, _)| groups.get(store.group_count));
         assert!(matches!(log, Err(Error::Corrupt(_))), "{store:?}: {log:?}");
@@ -155,13 +177,14 @@ fn an_open_serves_no_log_with_such_a_batch_in_the_newest_segment() {
 #[test]
 fn after_a_scrub_the_entries_are_faulty_until_they_are_refilled() {
     for store in stores() {
-        let fs = store.damaged(true);
+        let fs = store.create(1, true);
         let groups = store.open(&fs);
-        // These reads fill the caches. One of them cannot notice the fault.
+        // These reads fill the caches, and verify the batch while it is intact.
         for key in store.keys() {
             let log = Store::log(&groups, key);
             assert!((1..log.next_log_index()).all(|index| log.at(index).is_ok()));
         }
+        store.damage(&fs);
         groups.default_log().unwrap().scrub_now();
         store.assert_faulty(&groups);
         groups.close().unwrap();
@@ -180,11 +203,156 @@ fn after_a_scrub_the_entries_are_faulty_until_they_are_refilled() {
 }
 
 #[test]
-fn a_rewrite_after_a_scrub_does_not_give_the_old_bytes_a_valid_digest() {
-    for store in stores().filter(|store| store.group_count > 0) {
+fn the_first_read_of_any_kind_notices_the_loss() {
+    type Read<'a> = &'a dyn Fn(&Groups, &Log) -> bool;
+    for store in stores() {
+        let fs = store.damaged(true);
+        let key = store.group_count;
+        let lost = store.entries(key, DAMAGED_ROUND)[0].id.index;
+        let reads: [Read<'_>; 4] = [
+            &|_, log| log.at(lost).is_err(),
+            &|_, log| log.entries(lost..lost + 1, u64::MAX).any(|it| it.is_err()),
+            &|_, log| log.entries(1..u64::MAX, u64::MAX).flatten().count() as u64 == lost - 1,
+            &|groups, _| {
+                let own = groups.replay([(key, 1)]).filter(|(_, entry)| entry.is_ok());
+                key == 0 || own.count() as u64 == lost - 1
+            },
+        ];
+        for (at, is_noticed) in reads.into_iter().enumerate() {
+            let groups = store.open(&fs.kill_image());
+            assert!(is_noticed(&groups, &Store::log(&groups, key)), "{store:?}, read {at}");
+            store.assert_faulty(&groups);
+        }
+    }
+}
+
+#[test]
+fn a_failed_crc_makes_reads_verify_a_batch_again() {
+    for store in stores().filter(|store| store.cuts_record) {
+        let fs = store.create(1, true);
+        let groups = store.open(&fs);
+        store.assert_intact(&groups);
+        store.damage(&fs);
+        let (key, cut) = store.cut_entry();
+        assert!(Store::log(&groups, key).at(cut.id.index).is_err(), "{store:?}");
+        store.assert_faulty(&groups);
+    }
+}
+
+/// An open copies the last batches of the newest segment, and gives them new digests.
+#[test]
+fn the_refill_of_a_cut_payload_does_not_vouch_for_the_others() {
+    let stores = stores().filter(|store| store.cuts_record);
+    for (store, is_sealed) in stores.flat_map(|it| [(it, false), (it, true)]) {
+        let fs = store.damaged(is_sealed);
+        let groups = store.open(&fs);
+        let (key, cut) = store.cut_entry();
+        Store::log(&groups, key).refill(&cut).unwrap();
+        groups.close().unwrap();
+        let groups = store.open(&fs);
+        let lost = store.entries(store.group_count, DAMAGED_ROUND)[0].id.index;
+        assert!(Store::log(&groups, store.group_count).at(lost).is_err(), "{store:?} {is_sealed}");
+        assert_eq!(Store::log(&groups, key).at(cut.id.index).unwrap(), cut);
+    }
+}
+
+#[test]
+fn the_copy_of_a_damaged_batch_does_not_give_the_old_bytes_a_valid_digest() {
+    let options = Options::new().background(false).on_damage(OnDamage::Faulty);
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+    log.append_commands(1, [1, 2].map(payload)).unwrap();
+    log.sync().unwrap();
+    // This batch proves the first one durable, and is itself unproven. They share a block.
+    log.append_commands(1, [payload(3)]).unwrap();
+    let fs = fs.kill_image();
+    overwrite(&fs, 1, &payload(1), &payload(u64::MAX));
+    overwrite(&fs, 1, &payload(2), &[0; 20]);
+    for _ in 0..2 {
+        let (log, _) = Log::open_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        assert_eq!([1, 2, 3].map(|index| log.at(index).is_ok()), [false, false, true]);
+        log.close().unwrap();
+    }
+}
+
+#[test]
+fn a_repair_of_one_group_does_not_give_the_old_bytes_of_another_a_valid_digest() {
+    for store in stores().filter(|store| store.cuts_record && store.group_count == 2) {
+        let fs = store.damaged(false);
+        let request = RepairOptions::default().for_group(Some(1));
+        let plan = request.plan(&fs).unwrap();
+        let disk: Arc<dyn Fs> = Arc::new(fs.clone());
+        request.apply(&disk, &accepting(&plan)).unwrap();
+        let lost = store.entries(2, DAMAGED_ROUND)[0].id.index;
+        assert!(Store::log(&store.open(&fs), 2).at(lost).is_err(), "{store:?}");
+    }
+}
+
+#[test]
+fn an_entry_that_the_index_locates_is_not_read_past_a_damaged_header() {
+    for store in stores().filter(|store| !store.cuts_record && store.group_count == 8) {
+        let fs = store.damaged(true);
+        let segment =
+            evidence::segments(&fs).into_iter().find(|it| it.name == segment_name(2)).unwrap();
+        let bytes = fs.read_file(Dir::Root, &segment.name).unwrap();
+        let at = files::find_all(&bytes, &payload(u64::MAX)).next().unwrap();
+        let batch = segment.headers.iter().find(|it| (it.at..it.end).contains(&at)).unwrap();
+        fs.flip_bit(Dir::Root, &segment.name, batch.at as u64 + 4, 0);
+        let lost = store.entries(8, DAMAGED_ROUND)[0].id.index;
+        assert!(Store::log(&store.open(&fs), 8).at(lost).is_err(), "{store:?}");
+    }
+}
+
+#[test]
+fn the_writer_of_a_sealed_segment_notices_the_loss_too() {
+    let options = Options::new().segment_size(64 << 10).recent_max(64 << 10).background(false);
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    for id in 1..=1000 {
+        log.append_commands(1, [payload(id)]).unwrap();
+    }
+    log.sync().unwrap();
+    overwrite(&fs, 1, &payload(2), &payload(u64::MAX));
+    assert_eq!([1, 2, 3].map(|index| log.at(index).is_ok()), [true, false, true]);
+}
+
+#[test]
+fn a_slot_beside_a_cut_payload_is_not_used() {
+    let options = Options::new().background(false).on_damage(OnDamage::Faulty);
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+    let mut batch = Batch::new();
+    batch.append([Entry::new(1, 1, payload(1))]).save_meta(1, Class::Ordered, payload(2));
+    log.write(&batch).unwrap();
+    log.close().unwrap();
+    overwrite(&fs, 1, &payload(1), &[0; 20]);
+    overwrite(&fs, 1, &payload(2), &payload(u64::MAX));
+    let slot = Log::open_on(Arc::new(fs), options).map(|(log, _)| log.meta(1));
+    assert!(matches!(slot, Err(Error::Corrupt(_))), "{slot:?}");
+}
+
+#[test]
+fn one_wrong_byte_costs_only_its_payload() {
+    for store in stores().filter(|store| store.cuts_record) {
+        let fs = store.create(1, true);
+        let (key, cut) = store.cut_entry();
+        overwrite(&fs, store.group_count.min(1) + 1, &cut.payload, &[!cut.payload[0]]);
+        let groups = store.open(&fs);
+        assert!(Store::log(&groups, key).at(cut.id.index).is_err(), "{store:?}");
+        Store::log(&groups, key).refill(&cut).unwrap();
+        store.assert_intact(&groups);
+    }
+}
+
+#[test]
+fn a_rewrite_does_not_give_the_old_bytes_a_valid_digest() {
+    let stores = stores().filter(|store| store.group_count > 0);
+    for (store, is_scrubbed) in stores.flat_map(|it| [(it, false), (it, true)]) {
         let fs = store.damaged(true);
         let groups = store.open(&fs);
-        groups.default_log().unwrap().scrub_now();
+        if is_scrubbed {
+            groups.default_log().unwrap().scrub_now();
+        }
         groups.carry_now().unwrap();
         groups.default_log().unwrap().rotate_now().unwrap();
         store.assert_faulty(&groups);

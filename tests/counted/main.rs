@@ -5,6 +5,8 @@
 //!
 //! This is a separate test binary because it replaces the global allocator.
 
+#[cfg(test)]
+mod cold_read;
 mod groups;
 #[cfg(test)]
 mod interleaved;

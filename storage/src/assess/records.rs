@@ -325,7 +325,10 @@ impl Reader<'_, '_> {
         for BadPayload { number, id, stored, computed, checksum, is_replaced } in payloads {
             let origin = origin_of(&changes, number, id);
             let suffix = if origin == Origin::Refill { ", in the refilled payload" } else { "" };
-            let detail = format!("stored {stored:08x} computed {computed:08x}{suffix}");
+            let detail = match stored == computed {
+                true => format!("the checksum matches, but the batch's digest does not{suffix}"),
+                false => format!("stored {stored:08x} computed {computed:08x}{suffix}"),
+            };
             self.report_payload(number, id, finding(Code::W202).with_detail(detail));
             if !is_replaced {
                 let checksum = Some(checksum);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::ledger::Origin;
 use crate::{
-    batch::{EntryRun, Payloads, Section, groups::GroupNumber},
+    batch::{DecodeError, EntryRun, Payloads, Section, groups::GroupNumber},
     entry::{EntryId, Index},
     envelope::{Codec, Mode, PlainChecksum},
     segment::{header::SegmentHeader, scan::FoundBatch, walk::WalkEvent},
@@ -26,7 +26,7 @@ pub(crate) struct StoredEntry<'a> {
     pub(crate) crc: u32,
     /// The checksum of the plaintext.
     pub(crate) checksum: PlainChecksum,
-    /// Whether `payload` matches `crc`.
+    /// Whether `payload` matches `crc`, and the digest of its batch does not discredit that.
     pub(crate) is_intact: bool,
 }
 
@@ -58,7 +58,7 @@ impl<'a> StoredEntry<'a> {
     }
 }
 
-/// Returns a payload of `batch`, and whether it matches `crc`.
+/// Returns a payload of `batch`, and whether it is intact.
 fn checked_payload<'a>(
     batch: &FoundBatch,
     payloads: &'a mut Payloads<'_>,
@@ -67,7 +67,8 @@ fn checked_payload<'a>(
 ) -> (&'a [u8], bool) {
     let is_verified = batch.bodies.is_ok() && !payloads.has_blocks();
     let Some(payload) = payloads.get(body) else { return (&[], false) };
-    (payload, is_verified || crc32fast::hash(payload) == crc)
+    let is_usable = batch.bodies != Err(DecodeError::AllBodies) || payload.is_empty();
+    (payload, is_verified || is_usable && crc32fast::hash(payload) == crc)
 }
 
 /// An entry whose stored bytes match their CRC, but cannot be decrypted or decompressed.

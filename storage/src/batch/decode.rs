@@ -31,6 +31,8 @@ const MODES: [Mode; 3] = [Mode::Plain, Mode::Compressed, Mode::Encrypted];
 pub(crate) enum DecodeError {
     /// A body fails its CRC, or the padding is not zero.
     BodyChecksum,
+    /// As `BodyChecksum`, and the digest does not confirm the other bodies, so none may be used.
+    AllBodies,
     /// The sections violate the format.
     Malformed,
 }

@@ -5,8 +5,8 @@
 //! records in a recycled file, or over zeros if their CRC is unconditioned, would go unnoticed.
 //! The digest is not linear, and depends on the segment's salt.
 //!
-//! The CRCs still say which body is damaged, so a reader consults the digest only if they all
-//! match. See "Digest" in `docs/format.md`.
+//! A failed CRC confines the damage to its body only if the digest matches once that body is
+//! [mended](super::mend). See "Digest" in `docs/format.md`.
 
 use std::hash::Hasher;
 

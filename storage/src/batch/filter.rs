@@ -10,6 +10,7 @@ use super::{
     decode::{BatchHeader, Section},
     groups::GroupNumber,
     header_field,
+    mend::UNKNOWN_BYTE,
     pack::Unpacked,
     packed::{Payloads, SourceBlock},
     pad8,
@@ -34,7 +35,7 @@ enum Body {
 /// sections. Only the length fields of the new header are set. Returns the batch and the groups
 /// that wrote to it, or `None` if no section is wanted.
 ///
-/// A corrupt payload keeps its CRC, and so stays faulty. If its block is damaged, zeros take its
+/// A corrupt payload keeps its CRC, and so stays faulty. If its block is damaged, a filler takes its
 /// place. In a packed batch, it gets a block of its own that fails its CRC too.
 pub(crate) fn filter_sections(
     bytes: &[u8],
@@ -54,7 +55,7 @@ pub(crate) fn filter_sections(
             bodies.push(Body::BlockStart(payloads.as_source(&own)));
         }
         let found = payloads.get(range.clone()).map(Bytes::copy_from_slice);
-        let payload = found.unwrap_or_else(|| vec![0; range.len()].into());
+        let payload = found.unwrap_or_else(|| vec![UNKNOWN_BYTE; range.len()].into());
         let is_corrupt = compressor.is_some() && crc::hash(&payload) != stored_crc;
         bodies.push(if is_corrupt { Body::Corrupt(payload) } else { Body::Payload(payload) });
     };

@@ -42,6 +42,7 @@ pub(crate) mod groups;
 pub(crate) mod hard_state;
 pub(crate) mod lists;
 pub(crate) mod lone;
+pub(crate) mod mend;
 pub(crate) mod one_or_many;
 mod pack;
 pub(crate) mod packed;

@@ -13,8 +13,8 @@ use super::{
     compact::{CompactSection, Owner, last_varint, push_ordinary},
     crc,
     decode::{
-        BatchHeader, DecodeError, EntryRun, Section, is_zero, parse, parse_patch, parse_run,
-        peek_body_len,
+        BatchHeader, DecodeError, EntryRun, Section, SlotLocation, is_zero, parse, parse_patch,
+        parse_run, peek_body_len,
     },
     groups::GroupNumber,
     kind,
@@ -102,6 +102,19 @@ impl Format {
         header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<BadBodies, DecodeError> {
+        self.unusable_bodies(mode, (header, bytes), true)
+    }
+
+    /// Like [`Self::bad_bodies`]. Without `trusts_crcs`, returns every body that is not empty.
+    #[inline]
+    pub(crate) fn unusable_bodies(
+        self,
+        mode: Mode,
+        (header, bytes): (&BatchHeader, &[u8]),
+        trusts_crcs: bool,
+    ) -> Result<BadBodies, DecodeError> {
+        let is_usable = |body: &Range<usize>| trusts_crcs || body.is_empty();
+        let is_bad = |slot: &SlotLocation<'_>| !(is_usable(&slot.body) && slot.is_valid(bytes));
         let mut bad = BadBodies::default();
         let sections = self.sections(header, bytes);
         if sections.packed.is_some() && mode != Mode::Plain {
@@ -109,7 +122,7 @@ impl Format {
         }
         // Valid blocks vouch for their payloads, so that a scan decompresses nothing.
         let blocks = sections.blocks();
-        let are_blocks_valid = !blocks.is_empty() && blocks.are_valid(bytes);
+        let are_blocks_valid = trusts_crcs && !blocks.is_empty() && blocks.are_valid(bytes);
         let mut payloads = Payloads::of(bytes);
         for section in sections {
             let GroupSection { number, body, .. } = section?;
@@ -122,8 +135,8 @@ impl Format {
                 }
             }
             let mut check = |id, range: Range<usize>, stored, checksum: &dyn Fn() -> _| {
-                let computed = payloads.get(range).map(crc::hash);
-                if computed != Some(stored) {
+                let computed = payloads.get(range.clone()).map(crc::hash);
+                if computed != Some(stored) || !is_usable(&range) {
                     let computed = computed.unwrap_or(0);
                     let checksum = checksum();
                     let is_replaced = false;
@@ -145,11 +158,11 @@ impl Format {
                 Section::Refill { id, crc, body, checksum, .. } => {
                     check(id, body, crc, &|| checksum)
                 }
-                Section::Meta(slot) if !slot.is_valid(bytes) => {
+                Section::Meta(slot) if is_bad(&slot) => {
                     bad.slots.push((number, slot.key));
                 }
                 Section::State(state) => {
-                    let corrupt = state.slots.iter().filter(|slot| !slot.is_valid(bytes));
+                    let corrupt = state.slots.iter().filter(|slot| is_bad(slot));
                     bad.slots.extend(corrupt.map(|slot| (number, slot.key)));
                 }
                 _ => {}

@@ -194,7 +194,7 @@ impl Deleter {
             {
                 report(&*self.core.fs, "delete a segment", &e);
                 // A CRC may not reveal that the file was overwritten, so its reads must fail.
-                segment.rejected.insert(0..u64::MAX);
+                segment.verified.reject(0..u64::MAX);
             }
         }
     }

@@ -188,8 +188,8 @@ impl<'a> Scrubber<'a> {
     }
 
     /// Verifies a sealed segment by reading `file` at `rate` bytes per second. Damaged entries are
-    /// read individually, which records them as faulty. With [`ReadMode::Mapped`], reads may
-    /// then map an intact segment.
+    /// read individually, which records them as faulty. Reads of an intact segment then check no
+    /// digests, and with [`ReadMode::Mapped`] they may map it.
     ///
     /// # Errors
     /// The first corruption that was found, or `Io`.
@@ -244,9 +244,11 @@ impl<'a> Scrubber<'a> {
         if let Some(damage) = damage {
             return Err(damage);
         }
-        let is_complete = scan.offset >= end && self.core.options.read_mode == ReadMode::Mapped;
-        if is_complete {
-            segment.allow_mapping();
+        if scan.offset >= end {
+            segment.verified.trust_all();
+            if self.core.options.read_mode == ReadMode::Mapped {
+                segment.allow_mapping();
+            }
         }
         Ok(())
     }

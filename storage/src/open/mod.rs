@@ -354,6 +354,9 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let (chain, mut newest) =
         early.map_or_else(|| begin_replay(shared, &inventory, &found, &outline), Ok)?;
     damage.assess_if(chain.is_damaged)?;
+    if outline.condition == Condition::Intact {
+        newest.segment.verified.trust_all();
+    }
     if let Some(id) = chain.foreign {
         // The open would delete it with the other segment files outside the chain.
         return Err(Error::corrupt(segment_path(fs, id), 0, Reason::ForeignLog, Evidence::Chain));

@@ -291,6 +291,9 @@ impl SealedSegment {
         stopped.retain(|_, corruption| corruption.segment == record.id);
         let is_damaged = outline.condition != Condition::Intact || !stopped.is_empty();
         let loaded = loaded(outline.group0().end(), is_damaged);
+        if !is_damaged {
+            loaded.segment.verified.trust_all();
+        }
         Ok((ChainSegment { scanned: Some(scanned), stopped, ..loaded }, indexes))
     }
 

@@ -70,6 +70,7 @@ pub(super) fn read_again(
     let found = found.filter(|at| (at.header.seq, at.end()) == (record.seq, record.end));
     // A corrupt payload keeps its CRC in the copy, and so stays faulty.
     let found = found.filter(|at| at.bodies.is_ok() || record.has_bad_body);
-    let len = found.ok_or_else(|| file.changed())?.header.len();
-    Ok(Bytes::copy_from_slice(source.get(record.offset, len).map_err(|e| file.io(e))?))
+    let found = found.ok_or_else(|| file.changed())?;
+    let bytes = source.get(record.offset, found.header.len()).map_err(|e| file.io(e))?;
+    Ok(Bytes::copy_from_slice(&found.bytes_to_copy(bytes)))
 }

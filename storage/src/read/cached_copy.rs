@@ -3,14 +3,27 @@
 //! Once the scrubber has found damage beneath the page cache, ordinary reads fail so that the entry
 //! can be refilled. The cached page may be the last good copy, so a rewrite still uses it.
 
-use super::{PROBE_LEN, check_in_range, fetch::ReadLens, published::PublishedLog};
+use super::{
+    PROBE_LEN, check_in_range,
+    fetch::ReadLens,
+    lookup::{PayloadRef, Region},
+    published::PublishedLog,
+};
 use crate::{
     batch::stored::StoredEntry,
     entry::Index,
-    error::{Result, unless_lost},
+    error::{Error, Result, unless_lost},
     fs::Fs,
     group::{Version, index::RowLocation},
+    layout::SegmentId,
+    segment::{Segment, whole_batch::WholeBatch},
 };
+
+/// The batch of the last entry that was read. It has no bytes if its digest has failed.
+///
+/// Pages can be evicted at any time, so payloads are taken only from the bytes that were verified.
+#[derive(Default)]
+pub(crate) struct LastBatch(Option<(SegmentId, Region)>);
 
 impl PublishedLog {
     /// Returns the entry if ordinary reads of its segment bypass the page cache, and the page cache
@@ -21,14 +34,14 @@ impl PublishedLog {
     pub(crate) fn read_cached_copy(
         &self,
         fs: &dyn Fs,
-        version: &Version,
-        index: Index,
+        (version, index): (&Version, Index),
+        last: &mut LastBatch,
     ) -> Result<Option<StoredEntry>> {
-        let read = || {
+        let mut read = || {
             if let Some((segment, offset)) = version.index.refill_location(index) {
                 let Some(segment) = segment.reopen_cached(fs)? else { return Ok(None) };
                 let payload = self.find_refill(version, &segment, offset, index)?;
-                return self.read_payload(&segment, payload).map(Some);
+                return self.read_from_batch(&segment, payload, last);
             }
             let location =
                 check_in_range(version, index).and_then(|()| self.locate(version, index));
@@ -38,8 +51,29 @@ impl PublishedLog {
             let location = RowLocation { segment: &segment, ..location };
             let lens = ReadLens { first: PROBE_LEN, later: PROBE_LEN };
             let payload = self.on_disk(&location, lens, index, |_, run| run.payload(index))?;
-            self.read_payload(&segment, payload).map(Some)
+            self.read_from_batch(&segment, payload, last)
         };
         unless_lost(read()).map(Option::flatten)
+    }
+
+    fn read_from_batch(
+        &self,
+        segment: &Segment,
+        payload: PayloadRef,
+        LastBatch(last): &mut LastBatch,
+    ) -> Result<Option<StoredEntry>> {
+        let offset = payload.batch;
+        last.take_if(|(id, region)| (*id, region.base) != (segment.id(), offset));
+        if last.is_none() {
+            let context = segment.batch_context(offset);
+            let batch = WholeBatch::read(&*segment.file, context, offset);
+            let batch = batch.map_err(|e| Error::io("read", &segment.path, e))?;
+            let batch = batch.filter(|it| context.trusts_crcs(&it.header, &it.bytes));
+            let bytes = batch.map(|it| it.bytes).unwrap_or_default();
+            *last = Some((segment.id(), self.region(segment, bytes.into(), offset)));
+        }
+        let payload = last.as_ref().map(|(_, region)| payload.in_region(region));
+        let payload = payload.filter(|it| it.bytes.is_some());
+        payload.map(|it| self.read_payload(segment, it)).transpose()
     }
 }

@@ -168,7 +168,7 @@ impl RunCursor {
 
     /// Whether the payloads are in blocks. They are then not verified ahead.
     pub(super) const fn has_blocks(&self) -> bool {
-        self.position.batch_with_blocks.is_some()
+        self.position.has_blocks
     }
 
     /// Returns the part of a compressed block that the entry `index` accounts for, if it is in one
@@ -185,7 +185,10 @@ impl RunCursor {
     /// Returns the file range that stores the payload which the entry table places at `plain`.
     #[inline]
     fn stored_range(&self, plain: Range<u64>) -> Option<(Range<u64>, Option<InBlock>)> {
-        let Some(batch) = self.position.batch_with_blocks else { return Some((plain, None)) };
+        if !self.has_blocks() {
+            return Some((plain, None));
+        }
+        let batch = self.position.batch;
         let in_batch = |offset: u64| usize::try_from(offset - batch).ok();
         Some(self.tables.stored_range(batch, in_batch(plain.start)?..in_batch(plain.end)?))
     }
@@ -215,13 +218,20 @@ impl RunCursor {
         usize::try_from(offset.wrapping_sub(self.payloads.base)).unwrap_or(usize::MAX)
     }
 
+    /// Whether the batch needs no check of its digest, or passes that without a further read.
+    #[inline(always)]
+    fn is_batch_verified(&self) -> bool {
+        let batch = self.position.batch;
+        self.cached.is_some() || self.segment.verify_in_memory(batch, || self.payloads.tail(batch))
+    }
+
     /// Verifies the payloads of `index` and a few following entries, stopping before `end`.
     // Not inlined, so that the loop has all registers available.
     #[inline(never)]
     pub(super) fn verify(&mut self, index: Index, end: Index) {
         self.verified = index;
         let Some(start) = self.start_of(index) else { return };
-        if self.segment.rejected.contains(start) {
+        if !self.is_batch_verified() {
             return;
         }
         self.start = start;
@@ -269,7 +279,9 @@ impl RunCursor {
         let len = usize::try_from(range.end - range.start).ok()?;
         let bytes = self.cached.as_ref().and_then(|it| it.payload(from, len));
         let checksum = plain_checksum(crc, self.checksum_field(index)?);
-        let payload = PayloadRef { id, range, in_block, crc, checksum, bytes };
+        let batch = self.position.batch;
+        let is_cached = bytes.is_some();
+        let payload = PayloadRef { id, batch, is_cached, range, in_block, crc, checksum, bytes };
         let in_region = uses_region && payload.bytes.is_none();
         let payload = if in_region { payload.in_region(&self.payloads) } else { payload };
         Some(payload.copied_if(self.copies))
@@ -277,6 +289,8 @@ impl RunCursor {
 
     /// Reads and verifies a payload that [`Self::payload`] has located.
     pub(super) fn read(&mut self, log: &PublishedLog, payload: PayloadRef) -> Result<StoredEntry> {
+        // This saves the read of the batch that its digest would take.
+        self.is_batch_verified();
         log.read_next_payload(&self.segment, payload, &mut self.last_block)
     }
 
@@ -335,6 +349,18 @@ impl PublishedLog {
             Some(cursor(it.bytes.prefix(), offset)?.with_cached(it, header.footprint))
         });
         cached.or_else(|| cursor(segment.mapped().cloned().unwrap_or_default(), 0))
+    }
+
+    /// Locates `index` without I/O, if its batch is rejected and the header of that is cached. Each
+    /// entry of a large batch would otherwise read the header again, only to become faulty.
+    pub(super) fn in_rejected_batch(
+        &self,
+        location: &RowLocation<'_>,
+        index: Index,
+    ) -> Option<PayloadRef> {
+        let verified = Some(&location.segment.verified).filter(|it| it.has_damage())?;
+        let payload = self.cursor_with_cached_header(location, index)?.payload(index, false)?;
+        verified.is_rejected(payload.batch).then_some(payload)
     }
 
     /// Reads the live entry `index` if it is lone, or the header of its batch is cached. On any

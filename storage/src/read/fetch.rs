@@ -51,7 +51,8 @@ impl PayloadRef {
         let at = |offset: u64| usize::try_from(offset - batch.offset).unwrap_or(usize::MAX);
         let from = at(self.range.start);
         let to = at(self.range.end);
-        Self { bytes: batch.bytes.payload(from, to - from), ..self }
+        let bytes = batch.bytes.payload(from, to - from);
+        Self { is_cached: bytes.is_some(), bytes, ..self }
     }
 
     /// Copies the payload if `is_wasteful`, which means that its buffer consists mostly of other
@@ -88,7 +89,8 @@ impl PublishedLog {
                 .sealed_at(index)
                 .filter(|_| version.index.refill_location(index).is_none())?;
             let cached = self.locations()?.get(segment.id(), index)?;
-            if segment.rejected.contains(cached.start.into()) {
+            // The batch has passed its digest, but possibly before the damage.
+            if segment.verified.has_damage() {
                 return None;
             }
             let range = cached.start as usize..cached.start as usize + cached.len as usize;
@@ -134,6 +136,9 @@ impl PublishedLog {
             return self.read_payload(segment, self.find_refill(version, segment, offset, index)?);
         }
         let location = self.locate(version, index)?;
+        if let Some(payload) = self.in_rejected_batch(&location, index) {
+            return self.read_payload(location.segment, payload);
+        }
         let in_memory = self.in_memory(&location, index, version.seq, |region, run, batch| {
             self.cache_locations(region, &location, run, index);
             let payload = run.payload(index);
@@ -181,6 +186,9 @@ impl PublishedLog {
             return Ok((segment, self.find_refill(version, segment, offset, index)?));
         }
         let location = self.locate(version, index)?;
+        if let Some(payload) = self.in_rejected_batch(&location, index) {
+            return Ok((location.segment, payload));
+        }
         let lens = ReadLens { first: BATCH_HEADER_LEN, later: BATCH_HEADER_LEN };
         let find =
             |at: &RowLocation<'_>| self.on_disk(at, lens, index, |_, run| run.payload(index));
@@ -260,7 +268,22 @@ impl PublishedLog {
         loop {
             let region = self.read_region(segment, offset, len)?;
             let (at, need) = match region.find(offset, index, location.bounds()) {
-                Lookup::Run(run) => return Ok(take(&region, &run)),
+                Lookup::Run(run) => {
+                    // The digest needs all of the batch, so one read can serve the payloads too.
+                    let batch_len = usize::try_from(run.end - run.batch).unwrap_or(usize::MAX);
+                    if !segment.verify_in_memory(run.batch, || region.tail(run.batch))
+                        && (run.end > region.end() && batch_len <= STRIDE)
+                        && (lens.later > BATCH_HEADER_LEN && !segment.verified.has_damage())
+                    {
+                        let whole = self.read_region(segment, run.batch, batch_len)?;
+                        if let Some(run) = whole.find_complete(run.batch, index, location.bounds())
+                        {
+                            segment.verify_in_memory(run.batch, || &whole.bytes);
+                            return Ok(take(&whole, &run));
+                        }
+                    }
+                    return Ok(take(&region, &run));
+                }
                 Lookup::NeedMore { offset, len } => (offset, len),
                 Lookup::BadHeader { offset } => (offset, 0),
             };
@@ -304,7 +327,7 @@ impl PublishedLog {
         if location.span() > PROBE_LEN {
             let first = (index / CACHED_NEIGHBORS * CACHED_NEIGHBORS).max(location.row.first);
             let end = (first | (CACHED_NEIGHBORS - 1)).saturating_add(1);
-            return self.cache_run(location, run, first..end);
+            return self.cache_run(location, (region, run), first..end);
         }
         let mut offset = u64::from(location.row.offset);
         let mut next = location.row.first;
@@ -313,14 +336,19 @@ impl PublishedLog {
             if !run.is_only_run || run.run.first.index != next {
                 return;
             }
-            self.cache_run(location, &run, next..Index::MAX);
+            self.cache_run(location, (region, &run), next..Index::MAX);
             offset = run.after;
             next = run.run.last() + 1;
         }
     }
 
     /// Caches the locations of the live entries of `run` that are in `wanted`.
-    fn cache_run(&self, location: &RowLocation<'_>, run: &RunLocation<'_>, wanted: Range<Index>) {
+    fn cache_run(
+        &self,
+        location: &RowLocation<'_>,
+        (region, run): (&Region, &RunLocation<'_>),
+        wanted: Range<Index>,
+    ) {
         debug_assert!(
             location.sealed && !location.is_rewritten,
             "the locations in {:?} of segment {} can change",
@@ -329,7 +357,9 @@ impl PublishedLog {
         );
         let first = run.run.first.index.max(wanted.start);
         let end = (run.run.last() + 1).min(wanted.end).min(location.next);
-        if !run.is_only_run || !run.blocks.is_empty() {
+        let is_verified =
+            || location.segment.verify_in_memory(run.batch, || region.tail(run.batch));
+        if !run.is_only_run || !run.blocks.is_empty() || !is_verified() {
             return;
         }
         let locations = (first..end).map_while(|index| {
@@ -365,8 +395,8 @@ impl PublishedLog {
         Ok(self.region(segment, bytes.into(), base))
     }
 
-    /// Returns the entry if its payload is complete and matches the checksum. The payload is read
-    /// from `segment` unless it is already in memory.
+    /// Returns the entry if its payload matches the checksum and its batch the digest. The payload is
+    /// read from `segment` unless it is already in memory.
     pub(super) fn read_payload(
         &self,
         segment: &Segment,
@@ -383,8 +413,14 @@ impl PublishedLog {
         payload: PayloadRef,
         last: &mut LastBlock,
     ) -> Result<StoredEntry> {
-        let PayloadRef { id, range, in_block, crc, checksum, bytes } = payload;
+        let PayloadRef { id, batch, is_cached, range, in_block, crc, checksum, bytes } = payload;
         let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
+        let corrupt = || corrupt_entry(segment, range.start, id.index, Reason::Payload);
+        let is_verified =
+            || segment.verify_batch(batch).map_err(|e| Error::io("read", &segment.path, e));
+        if len > 0 && !is_cached && !is_verified()? {
+            return Err(corrupt());
+        }
         let read = || match bytes {
             Some(bytes) => Ok(bytes),
             None => self.read_region(segment, range.start, len).map(|region| region.bytes),
@@ -398,13 +434,13 @@ impl PublishedLog {
                 last.take(in_block)
             }
         };
-        let is_rejected = len > 0 && segment.rejected.contains(range.start);
-        match payload {
-            Some(payload) if crc::hash(&payload) == crc && !is_rejected => {
-                Ok(StoredEntry { entry: Entry { id, payload }, checksum })
-            }
-            _ => Err(corrupt_entry(segment, range.start, id.index, Reason::Payload)),
+        if let Some(payload) = payload.filter(|payload| crc::hash(payload) == crc) {
+            return Ok(StoredEntry { entry: Entry { id, payload }, checksum });
         }
+        if !is_cached && !segment.verified.has_damage() {
+            segment.verified.distrust_all();
+        }
+        Err(corrupt())
     }
 
     /// Finds the payload that refills `index` in the batch at `offset`.
@@ -426,6 +462,7 @@ impl PublishedLog {
             return Ok(payload);
         }
         let region = self.read_sections(segment, offset)?;
+        segment.verify_in_memory(offset, || &region.bytes);
         let payload = region.find_refill(offset, index).map(|payload| payload.in_region(&region));
         payload.ok_or_else(|| corrupt_entry(segment, offset, index, Reason::BatchHead))
     }

@@ -4,7 +4,7 @@
 //! of them. Without this cache, paging through a batch would take quadratic time.
 //!
 //! Iterators and `LogReader::at` use the cache. The reads that decide whether an entry is faulty
-//! only add to it, because they must see what the file holds.
+//! only add to it, because they must see what the file holds, unless the batch is rejected anyway.
 //!
 //! The cache's lock may be taken under that of the batch cache, and no lock is taken under it.
 //!
@@ -42,8 +42,9 @@ pub(super) struct RunPosition {
     pub(super) table: usize,
     /// File offset of the run's payloads, as if they were in no block.
     pub(super) body: u64,
-    /// File offset of the batch, if it has blocks.
-    pub(super) batch_with_blocks: Option<u64>,
+    /// File offset of the batch.
+    pub(super) batch: u64,
+    pub(super) has_blocks: bool,
     /// One past the last live index of the run.
     pub(super) next: Index,
     /// File offset at which to search for the entry that follows the run.
@@ -60,7 +61,8 @@ impl RunPosition {
             count: run.run.count,
             table: batch_start + run.table,
             body: run.batch + run.run.body as u64,
-            batch_with_blocks: (!run.blocks.is_empty()).then_some(run.batch),
+            batch: run.batch,
+            has_blocks: !run.blocks.is_empty(),
             next: run.next,
             after: run.after,
         }

@@ -14,8 +14,8 @@
 //! INVARIANT: only entries that were live when their segment was sealed are cached. Their locations
 //! never go stale, because sealed segments are immutable and segment IDs are never reused.
 //!
-//! INVARIANT: every location comes from a batch header with a verified CRC. The payload itself is
-//! still verified on every read.
+//! INVARIANT: every location comes from a batch header with a verified CRC, in a batch whose digest
+//! has passed. The payload itself is still verified on every read.
 
 use std::sync::{
     OnceLock,

@@ -4,7 +4,7 @@
 //! or else through `segment::lone`. Those decide whether the entry is faulty.
 //!
 //! INVARIANT: the payload matches a CRC that was taken from a verified header, and the index file
-//! protects that CRC with its own. Nothing else that is read here is trusted.
+//! protects that CRC with its own. The digest of the batch has passed.
 
 use std::{borrow::Cow, ops::Range};
 
@@ -41,7 +41,11 @@ impl PublishedLog {
         location: &RowLocation<'_>,
     ) -> Option<StoredEntry> {
         let lone = location.lone()?;
-        if location.segment.rejected.contains(location.row.offset.into()) {
+        let offset = location.row.offset.into();
+        if !location.segment.verified.contains(offset)
+            && self.batch_at(location).cached.is_none()
+            && !location.segment.verify_batch(offset).ok()?
+        {
             return None;
         }
         let (payload, payload_crc) = if lone.plain().is_empty() {

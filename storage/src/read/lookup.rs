@@ -186,7 +186,16 @@ impl Region {
                 && (number, id.index, mode) == (self.group, index, self.mode)
             {
                 let (range, in_block) = self.stored_range(offset, body);
-                found = Some(PayloadRef { id, range, in_block, crc, checksum, bytes: None });
+                found = Some(PayloadRef {
+                    id,
+                    batch: offset,
+                    is_cached: false,
+                    range,
+                    in_block,
+                    crc,
+                    checksum,
+                    bytes: None,
+                });
             }
         }
         found
@@ -229,7 +238,7 @@ impl Region {
     }
 
     /// Returns the bytes from the file `offset` on, or nothing if it is outside the region.
-    fn tail(&self, offset: u64) -> &[u8] {
+    pub(super) fn tail(&self, offset: u64) -> &[u8] {
         let at = offset.checked_sub(self.base).and_then(|at| usize::try_from(at).ok());
         at.and_then(|at| self.bytes.get(at..)).unwrap_or_default()
     }
@@ -302,6 +311,8 @@ impl<'a> RunLocation<'a> {
         let (range, in_block) = in_file(self.batch, self.blocks.locate(range));
         PayloadRef {
             id: self.run.id(index),
+            batch: self.batch,
+            is_cached: false,
             range,
             in_block,
             crc,
@@ -321,6 +332,10 @@ const fn in_file(offset: u64, extent: Extent) -> (Range<u64>, Option<InBlock>) {
 #[derive(Clone, Debug)]
 pub(crate) struct PayloadRef {
     pub(crate) id: EntryId,
+    /// The offset of its batch.
+    pub(crate) batch: u64,
+    /// Whether `bytes` are from the batch cache. The file may not have the batch then.
+    pub(crate) is_cached: bool,
     pub(crate) range: Range<u64>,
     /// Set if `range` is a compressed block that contains the payload.
     pub(crate) in_block: Option<InBlock>,

@@ -7,6 +7,7 @@
 //! the payload from its envelope.
 //!
 //! INVARIANT: the payload checksum is verified on every read, whatever the source of the bytes.
+//! Unless that is the batch cache, the digest of the batch has passed too (`segment::verified`).
 //!
 //! INVARIANT: each call and each iterator reads a single published version, so it never mixes
 //! entries from before and after a truncation. The bytes of a version never change on disk, and its
@@ -14,7 +15,7 @@
 
 pub(crate) mod batch_cache;
 pub(crate) mod block_shares;
-mod cached_copy;
+pub(crate) mod cached_copy;
 mod cursor;
 mod decode;
 mod entries;

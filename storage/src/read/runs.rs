@@ -4,7 +4,7 @@
 //! faulty or refilled, or have a damaged header. The caller reads those in the usual way.
 //!
 //! INVARIANT: an entry is taken only from the section in which a read would find it, and only if its
-//! payload matches its CRC. If the batch does not match its digest, a CRC must show why.
+//! payload matches its CRC. The digest of the batch must confirm that.
 
 use std::{fmt, io, ops::Range};
 
@@ -23,7 +23,7 @@ use crate::{
     read::published::PublishedLog,
     segment::{
         Segment,
-        scan::{FoundBatch, ScanStep, SuspendedScan, fails_only_digest},
+        scan::{FoundBatch, ScanStep, SuspendedScan},
     },
 };
 
@@ -83,8 +83,11 @@ impl RunScan {
             loop {
                 match scan.next() {
                     Ok((ScanStep::Batch(at), bytes)) => {
-                        let is_usable = context.matches_digest(&at.header, bytes)
-                            || has_other_damage(segment, &at, bytes)?;
+                        let is_usable = context.trusts_crcs(&at.header, bytes);
+                        match is_usable {
+                            true => segment.record_verified(at.offset..at.end()),
+                            false => reject(segment, &at)?,
+                        }
                         let runs = is_usable.then(|| runs_of(segment, &at, bytes)).flatten();
                         *has_gap |= runs.is_none();
                         visit(&runs.unwrap_or_default(), &mut Payloads::of(bytes));
@@ -121,26 +124,20 @@ pub(super) fn scanned_len(segment: &Segment) -> u64 {
     segment.sealed().map_or_else(|| segment.preallocated_len(), |sealed| sealed.len)
 }
 
-/// Returns whether a CRC locates the damage in a batch that does not match its digest. If none does,
-/// the segment rejects the batch, and reads of its entries fail from then on.
+/// Makes the ordinary reads of a batch fail too, after it has failed its digest in a scan.
 ///
 /// # Errors
 /// A shortage.
 #[cold]
-fn has_other_damage(segment: &Segment, at: &FoundBatch, bytes: &[u8]) -> io::Result<bool> {
-    let header = &segment.header;
-    if header.format.verify_bodies(header.mode(), &at.header, bytes).is_err() {
-        return Ok(true);
-    }
+fn reject(segment: &Segment, at: &FoundBatch) -> io::Result<()> {
     // The scan may have read the batch while it was being written, so read it again.
-    let context = segment.read_context(segment.readable_len(0));
-    match fails_only_digest(&*segment.file, context, at.offset) {
-        Ok(true) => segment.rejected.insert(at.offset..at.end()),
+    match segment.check_file(at.offset) {
         Err(e) if is_shortage(&e) => return Err(e),
-        // The ordinary reads of its entries report any other error.
-        Ok(false) | Err(_) => {}
+        // The ordinary reads of its entries check it again, and report the error.
+        Err(_) => segment.verified.distrust_all(),
+        Ok(_) => {}
     }
-    Ok(false)
+    Ok(())
 }
 
 /// An Entries or Rewrite section, and the position of its batch.

@@ -70,7 +70,8 @@ pub(super) fn copy_groups(
             };
             let compressor = newest.header.encoding.compressor_for_copies();
             if !at.header.is_marker()
-                && let Some((batch, writers)) = filter_sections(bytes, compressor.as_ref(), wanted)
+                && let Some((batch, writers)) =
+                    filter_sections(&at.bytes_to_copy(bytes), compressor.as_ref(), wanted)
             {
                 result = writer.copy(batch, &writers);
             }

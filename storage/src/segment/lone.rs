@@ -3,7 +3,7 @@
 //! Reads, the assessment and the tools all decide here whether such an entry has survived.
 //!
 //! INVARIANT: the payload matches a CRC that was taken from a verified header, and the index file
-//! protects that CRC with its own. Nothing else that is read here is trusted.
+//! protects that CRC with its own. In a segment with digests, the batch matches its digest too.
 
 use std::{io, ops::Range};
 
@@ -14,10 +14,7 @@ use crate::{
         BATCH_HEADER_LEN, BatchHeader, LONE_BLOCK_LEN_MAX, crc, lone::LoneEntry, packed::Blocks,
     },
     fs::{File, disk::is_unreadable, read_full},
-    segment::{
-        header::SegmentHeader,
-        scan::{ReadContext, fails_only_digest},
-    },
+    segment::{header::SegmentHeader, scan::ReadContext, whole_batch::WholeBatch},
 };
 
 /// Returns the payload of `lone`, which is in the batch at `offset`, unless it is damaged.
@@ -64,14 +61,15 @@ impl DamagedBatch<'_> {
         }
     }
 
-    /// Returns `None` if the batch counts as damaged although all its CRCs match.
+    /// Returns `None` if the batch has a digest, and that does not confirm its bodies.
     fn check_digest(&mut self) -> Option<()> {
+        if !self.header.has_digests {
+            return Some(());
+        }
         let read =
-            |len| fails_only_digest(self.file, ReadContext::of(self.header, len), self.offset);
+            |len| WholeBatch::read(self.file, ReadContext::of(self.header, len), self.offset);
         match self.file.len().and_then(read) {
-            Ok(is_wrong) => (!is_wrong).then_some(()),
-            // The batch has a bad sector, which explains its damage.
-            Err(error) if is_unreadable(&error) => Some(()),
+            Ok(batch) => batch?.has_intact_bodies().then_some(()),
             Err(error) => {
                 self.error = Some(error);
                 None

@@ -24,11 +24,12 @@ pub(crate) mod header;
 pub(crate) mod length;
 pub(crate) mod lone;
 mod read_ahead;
-mod rejected;
 pub(crate) mod scan;
 mod unreadable;
 pub(crate) mod verdict;
+mod verified;
 pub(crate) mod walk;
+pub(crate) mod whole_batch;
 
 use std::{
     io::IoSlice,
@@ -47,8 +48,8 @@ use crate::{
     fs::{Access, Dir, File, Fs, write_full},
     layout::{SegmentId, segment_name},
     segment::{
-        build::BlankFile, header::SegmentHeader, read_ahead::ScatteredReads,
-        rejected::RejectedBatches, scan::ReadContext,
+        build::BlankFile, header::SegmentHeader, read_ahead::ScatteredReads, scan::ReadContext,
+        verified::VerifiedBatches,
     },
 };
 
@@ -83,7 +84,7 @@ pub(crate) struct Segment {
     scattered_reads: ScatteredReads,
     /// See [`Self::readable_len`].
     written_len: AtomicU64,
-    pub(crate) rejected: RejectedBatches,
+    pub(crate) verified: VerifiedBatches,
     /// Whether this process created the segment, and so prepared all of its preallocated space.
     pub(crate) created_by_process: bool,
     /// Whether the segment was trimmed and its name is being removed. The scrubber skips it.
@@ -124,7 +125,7 @@ impl Segment {
             bypasses_cache: AtomicBool::new(false),
             scattered_reads: ScatteredReads::default(),
             written_len: AtomicU64::new(u64::MAX),
-            rejected: RejectedBatches::default(),
+            verified: VerifiedBatches::new(ReadContext::of(&header, 0).relies_on_digests()),
             created_by_process: false,
             unlinked: AtomicBool::new(false),
             suspect: AtomicBool::new(false),
@@ -139,6 +140,7 @@ impl Segment {
         older_end: u64,
     ) -> Self {
         let segment = Self::new(header, Arc::clone(&blank.file), path, older_end, blank.len);
+        segment.verified.trust_all();
         Self { created_by_process: true, ..segment }
     }
 
@@ -186,10 +188,19 @@ impl Segment {
         ReadContext::of(&self.header, end)
     }
 
+    /// Returns the parameters for reading the batch at `offset`.
+    pub(crate) fn batch_context(&self, offset: u64) -> ReadContext {
+        self.read_context(offset.saturating_add(self.readable_len(offset)))
+    }
+
     /// Records the sealed length `len` and the sequence number of the last batch before it.
     pub(crate) fn seal(&self, len: u64, last_seq: u64) {
         let is_first = self.sealed_end.set(SealedEnd { len, last_seq }).is_ok();
         debug_assert!(is_first, "segment {} is sealed again, at {len}", self.id());
+        if self.created_by_process {
+            // Its pages will leave the cache, and the disk may have lost one of their writes.
+            self.verified.check_again();
+        }
         // A recycled file can be longer than the part that this process has prepared.
         if self.created_by_process && self.header.recycled {
             // After an error, the usage is only underestimated.
@@ -232,9 +243,11 @@ impl Segment {
     pub(crate) fn bypass_cache(&self) {
         self.bypasses_cache.store(true, Ordering::Relaxed);
         self.file.bypass_cache();
+        self.verified.distrust_all();
     }
 
     /// Returns a second handle whose reads use the page cache, or `None` if those of this one do.
+    /// Its reads check no digests, so the caller must.
     ///
     /// # Errors
     /// `Io`.
@@ -246,9 +259,8 @@ impl Segment {
         let file = file.map_err(|e| Error::io("open", &self.path, e))?;
         let path = self.path.clone();
         let reopened = Self::new(self.header, file, path, self.older_end, self.preallocated_len());
-        let sealed_end = self.sealed_end.clone();
-        // A rejected batch stays so: its cached pages can be evicted, and no CRC would show that.
-        Ok(Some(Arc::new(Self { sealed_end, rejected: self.rejected.clone(), ..reopened })))
+        reopened.verified.trust_all();
+        Ok(Some(Arc::new(Self { sealed_end: self.sealed_end.clone(), ..reopened })))
     }
 
     /// Lets reads map the sealed file. The caller must have read all of its data.

@@ -11,7 +11,7 @@
 //!
 //! INVARIANT: memory use is one buffer, sized for a read-ahead chunk or the largest allowed batch.
 
-use std::{io, ops::ControlFlow};
+use std::{borrow::Cow, io, ops::ControlFlow};
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
@@ -20,6 +20,7 @@ use crate::{
         BATCH_HEADER_LEN, BadBodies, BatchHeader, DecodeError, Format, PlainAppend, digest,
         end_mark::{END_MARK_LEN, EndMark},
         is_rewrite, is_state, is_zero, magic_at, marker_offset,
+        mend::{erase_bodies, mend_bodies},
     },
     envelope::Mode,
     fs::{File, SECTOR, is_shortage, read_full},
@@ -111,6 +112,15 @@ impl FoundBatch {
         self.offset + self.header.len() as u64
     }
 
+    /// Returns the batch's `bytes` for a copy. That gets a new digest, so its CRCs must show all damage.
+    pub(crate) fn bytes_to_copy<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+        let mut bytes = Cow::Borrowed(bytes);
+        if self.bodies == Err(DecodeError::AllBodies) {
+            erase_bodies(&self.header, bytes.to_mut());
+        }
+        bytes
+    }
+
     /// Returns the sequence number of the batch before this one. State and markers reuse it.
     pub(super) const fn prev_seq(&self) -> u64 {
         let reuses_seq = self.state || self.header.is_marker();
@@ -164,13 +174,27 @@ impl ReadContext {
         !self.has_digests || header.digest == digest::of(self.salt, &[bytes])
     }
 
-    /// See [`Format::bad_bodies`].
+    /// Whether only a digest shows that a body is not an older one. An encrypted one shows that itself.
+    pub(crate) fn relies_on_digests(&self) -> bool {
+        self.has_digests && self.mode != Mode::Encrypted
+    }
+
+    /// Returns whether the bodies of the complete batch `bytes` that match their CRCs are intact.
+    pub(crate) fn trusts_crcs(&self, header: &BatchHeader, bytes: &[u8]) -> bool {
+        !self.relies_on_digests() || self.matches_digest(header, bytes) || {
+            let mut mended = bytes.to_vec();
+            mend_bodies(self.format, header, &mut mended);
+            self.matches_digest(header, &mended)
+        }
+    }
+
+    /// Returns the bodies of a damaged batch that must not be used.
     pub(crate) fn bad_bodies(
         &self,
         header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<BadBodies, DecodeError> {
-        self.format.bad_bodies(self.mode, header, bytes)
+        self.format.unusable_bodies(self.mode, (header, bytes), self.trusts_crcs(header, bytes))
     }
 }
 
@@ -413,9 +437,12 @@ fn check_batch(
     if !context.verifies_bodies {
         return Ok(Checked::Batch(FoundBatch { offset, header, state, bodies: Ok(None) }));
     }
-    let bodies = context.format.verify_bodies(context.mode, &header, bytes);
+    let mut bodies = context.format.verify_bodies(context.mode, &header, bytes);
     if bodies.is_ok() && !context.matches_digest(&header, bytes) {
         return Ok(Checked::WrongDigest);
+    }
+    if matches!(bodies, Err(DecodeError::BodyChecksum)) && !context.trusts_crcs(&header, bytes) {
+        bodies = Err(DecodeError::AllBodies);
     }
     Ok(Checked::Batch(FoundBatch { offset, header, state, bodies }))
 }

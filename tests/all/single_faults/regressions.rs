@@ -199,8 +199,9 @@ fn a_lost_installation_at_the_end_of_a_log_is_repeated() {
     }
 }
 
+/// The zeros that stand for the missing bytes could have the CRCs of the entries there.
 #[test]
-fn a_cut_in_a_batch_of_rewritten_entries_keeps_those_before_it() {
+fn a_cut_in_a_batch_of_rewritten_entries_leaves_none_that_its_digest_confirms() {
     let history = History::write(Mode::Plain, &GROUPS, |logs| {
         logs[0].append(4);
         logs[0].commit();
@@ -219,7 +220,7 @@ fn a_cut_in_a_batch_of_rewritten_entries_keeps_those_before_it() {
     assert!(name > Fault::in_segment(2, Kind::Deleted).name, "the entries were not rewritten");
     let fault = Fault { dir, name, kind: Kind::Truncated(offset) };
     let trial = check_procedures(&history, &fault);
-    assert_eq!(trial.repair(&trial.damaged(), None).unwrap()[&GROUPS[0]], 3);
+    assert_eq!(trial.repair(&trial.damaged(), None).unwrap()[&GROUPS[0]], 1);
 }
 
 /// Without the State, the trim is the first record of the group, and does not show where it ends.

@@ -147,11 +147,12 @@ fn corrupt_value(fs: &SimFs, version: u8, len: usize) {
 }
 
 #[test]
-fn an_unreadable_sector_costs_a_region_only_if_it_holds_a_current_value() {
+fn an_unreadable_sector_costs_a_region_only_if_its_batch_holds_a_current_value() {
     for (version, is_current) in [(201, false), (202, true)] {
         let (fs, engine) = create(1);
         let mut expected = Model::default();
-        expected.write(&engine, &[(1, put("b", 1, 13_000)), (1, put("a", 201, 12_000))]);
+        expected.write(&engine, &[(1, put("b", 1, 13_000))]);
+        expected.write(&engine, &[(1, put("a", 201, 12_000))]);
         expected.write(&engine, &[(1, put("a", 202, 12_000))]);
         for index in 1..30 {
             expected.write(&engine, &[(2, append(index..index + 1, 4000))]);

@@ -46,6 +46,7 @@ use crate::{
     options::Options,
     read::{
         LogReader,
+        cached_copy::LastBatch,
         faulty::{FaultCause, FaultRecord},
         live_batches::{BATCH_GROUPS_MAX, WindowScan},
         published::PublishedLog,
@@ -354,6 +355,7 @@ fn live_ranges(
 fn read_items(core: &Core, progress: &Progress, max: u64) -> Vec<RewriteItem> {
     let mut items = Vec::new();
     let mut left = max;
+    let mut last_batch = LastBatch::default();
     // All reads use one version, so that a concurrent trim cannot make them fail.
     for (log, version, Range { start, end }) in live_ranges(core, progress.segment, progress.group)
     {
@@ -361,7 +363,8 @@ fn read_items(core: &Core, progress: &Progress, max: u64) -> Vec<RewriteItem> {
         // The count is limited too, because empty entries do not use up the byte limit.
         let end = end.min(start.saturating_add(BATCH_ENTRIES_MAX.max(max / ENTRY_COST)));
         let mut stored = read_stored(&log, &version, start..end, left, progress.scanned.as_ref());
-        let cached_copy = |index| log.read_cached_copy(&*core.fs, &version, index);
+        let mut cached_copy =
+            |index| log.read_cached_copy(&*core.fs, (&version, index), &mut last_batch);
         if stored.entries().is_empty() {
             // After an error, the entry stays where it is, and is not abandoned below.
             let copies = (start..end).map_while(|index| cached_copy(index).ok()?);

@@ -70,8 +70,12 @@ impl Body {
         old
     }
 
+    /// Does as much damage as leaves the other bodies of the batch usable.
     fn destroy(self, fs: &SimFs, segment: u64) {
-        self.edit(fs, segment, false, |envelope| envelope.fill(0xee));
+        match SegmentFile::open(fs, segment).unwrap().header.mode() {
+            Mode::Encrypted => self.edit(fs, segment, false, |envelope| envelope.fill(0xee)),
+            _ => self.edit(fs, segment, false, |body| body[0] = !body[0]),
+        };
     }
 
     fn forge(self, fs: &SimFs, segment: u64) {
