@@ -39,6 +39,8 @@ mod combined;
 #[cfg(test)]
 mod compat;
 #[cfg(test)]
+mod confirmed_copies;
+#[cfg(test)]
 mod conventions;
 #[cfg(test)]
 mod crash;

@@ -103,7 +103,7 @@ impl<'a> LogSource<'a> {
     }
 
     /// Opens such a segment. Also returns its sealed length.
-    fn open_segment(&self, id: SegmentId) -> Result<(SegmentFile, Option<u64>)> {
+    pub(crate) fn open_segment(&self, id: SegmentId) -> Result<(SegmentFile, Option<u64>)> {
         let sealed_len = self.segment(id).and_then(|segment| segment.sealed_len);
         let file = match &self.log.preserved {
             None => SegmentFile::open(self.fs, id)?,

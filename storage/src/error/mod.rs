@@ -142,6 +142,14 @@ pub enum InvalidBatch {
          the snapshot with `reset`"
     )]
     ConflictingSnapshot(Index),
+    /// The log has no terms, and the digest of the entry's batch does not show that the refill is the
+    /// lost entry.
+    #[error(
+        "cannot refill entry {0}: the log has no terms, and the digest of the damaged batch does not \
+         confirm this copy; refill all faulty entries of that batch in one write, try another \
+         peer's copy, or run `wal-tool repair --from-replica`"
+    )]
+    Unconfirmed(Index),
 }
 
 /// The location, kind and evidence of corruption.

@@ -26,7 +26,7 @@ impl Log {
     /// The lowest index that recovery may have dropped although it was acknowledged. It stays set,
     /// also across restarts, until [`Log::acknowledge_loss`] or a trim past it.
     ///
-    /// After a repair, entries from this index on may be unconfirmed copies from a replica. The repair
+    /// After a repair, entries with terms from this index on may be unconfirmed copies from a replica. The repair
     /// lowers [`HardState::commit`](crate::HardState::commit) to exclude them. If the commit index is
     /// kept elsewhere, the application must do that.
     #[must_use]
@@ -58,10 +58,10 @@ impl Log {
     /// If the log has no [checksum](FaultyEntry::checksum) for the entry, only the id is compared.
     /// That is enough in Raft, where a leader writes one entry for each index.
     ///
-    /// **If the ids do not identify the leader, as when all terms are 0, the caller must ensure
-    /// that the copy is the lost entry,** for example by refilling only entries that both nodes
-    /// know to be committed. The checksum does not: payloads that end in their own CRC-32 all have
-    /// the same one.
+    /// If all terms are 0, neither the id nor the checksum identifies the entry, so the digest of its
+    /// batch must confirm the copy. If several payloads of that batch are damaged, refill them with
+    /// one [`Batch`]. A segment without [digests](crate::Options::digests) cannot confirm anything:
+    /// refill only entries there that both nodes know to be committed.
     ///
     /// ```
     /// # use hardlog::{Entry, Log, LogReader};
@@ -78,14 +78,16 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// `Invalid` unless the log has a faulty entry with this id and checksum; `Full`, `Io`,
-    /// `Poisoned`.
+    /// `Invalid` unless the log has a faulty entry with this id and checksum, or if a copy without a
+    /// term is not confirmed; `Full`, `Io`, `Poisoned`.
     pub fn refill(&mut self, entry: &Entry) -> Result<Ticket> {
         let index = entry.id.index;
         let was_listed = self.reader.published.faulty.contains(entry.id);
         let is_same = |found| self.reader.published.is_same_entry(&found, entry);
         match self.reader.published.faulty_entry(index) {
-            Some(faulty) if faulty.matches(entry) => {}
+            Some(faulty) if faulty.matches(entry) => {
+                self.reader.published.confirm_copies(&[entry])?
+            }
             // The entry has become readable again, which the caller could not know.
             None if was_listed && self.at(index).is_ok_and(is_same) => {}
             Some(faulty) if faulty.id == entry.id => {
@@ -101,29 +103,51 @@ impl Log {
     /// that the others repair. With `Wait::No`, that may fail with `WouldBlock`. Also removes the
     /// snapshots that must not outlive the record of a loss.
     pub(super) fn prepare_ops(&self, ops: &[Op<'_>], wait: Wait) -> Result<()> {
+        let mut has_refill = false;
+        let mut of_faulty = Vec::new();
         for op in ops {
             if matches!(op, Op::AcknowledgeLoss) {
                 truncated_snapshots::remove_lost(self.wal(), &self.reader.published, ops)?;
             }
             let Op::Refill(entry) = op else { continue };
-            let index = entry.id.index;
-            let faulty = self.reader.published.faulty_entry(index);
-            let differs = match faulty {
-                Some(faulty) => faulty.id == entry.id && !faulty.matches(entry),
-                None => match self.at(index) {
-                    Ok(found) => {
-                        found.id == entry.id && !self.reader.published.is_same_entry(&found, entry)
-                    }
-                    // The entry may be intact, and there is nothing to compare the refill with.
-                    Err(e @ Error::Io { .. }) => return Err(e),
-                    Err(_) => false,
-                },
-            };
-            if differs {
-                return Err(Error::Invalid(InvalidBatch::OtherBytes(index)));
+            has_refill = true;
+            if self.check_refill(entry)? {
+                of_faulty.push(entry);
             }
+        }
+        if has_refill {
+            self.reader.published.confirm_copies(&of_faulty)?;
             self.wal().prepare_refill(wait)?;
         }
         Ok(())
+    }
+
+    /// Writes a copy that a repair has confirmed, even if the entry has become readable again.
+    pub(crate) fn refill_confirmed(&mut self, entry: Entry) -> Result<Ticket> {
+        self.check_refill(&entry)?;
+        self.wal().prepare_refill(Wait::Yes)?;
+        self.put_large(&[Op::Refill(entry)])
+    }
+
+    /// Rejects a refill whose payload is known to differ from the original entry's. Returns whether
+    /// that entry is faulty.
+    fn check_refill(&self, entry: &Entry) -> Result<bool> {
+        let index = entry.id.index;
+        let faulty = self.reader.published.faulty_entry(index);
+        let differs = match faulty {
+            Some(faulty) => faulty.id == entry.id && !faulty.matches(entry),
+            None => match self.at(index) {
+                Ok(found) => {
+                    found.id == entry.id && !self.reader.published.is_same_entry(&found, entry)
+                }
+                // The entry may be intact, and there is nothing to compare the refill with.
+                Err(e @ Error::Io { .. }) => return Err(e),
+                Err(_) => false,
+            },
+        };
+        if differs {
+            return Err(Error::Invalid(InvalidBatch::OtherBytes(index)));
+        }
+        Ok(faulty.is_some_and(|faulty| faulty.id == entry.id))
     }
 }

@@ -13,6 +13,7 @@
 //! INVARIANT: a record describes one stored copy of an entry. A refill, a truncation or a rewrite
 //! changes the entry's location, and a new read then decides whether it is still faulty.
 
+mod confirm;
 mod detect;
 pub(crate) mod search;
 pub(crate) mod segments;

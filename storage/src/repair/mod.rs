@@ -95,6 +95,7 @@ mod reader;
 mod recover;
 mod replica;
 mod salvage;
+mod termless;
 
 use std::{fmt, ops::RangeInclusive, sync::Arc};
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::{
     assess::{AssessedLog, Assessment},
-    batch::{Batch, Class, state::LogState},
+    batch::{Class, state::LogState},
     envelope::Encoding,
     error::{Error, Result},
     fs::Fs,
@@ -58,8 +58,7 @@ pub(super) fn open_once(
     }
     read_refills(&work.refills, replica.zip(work.replica.as_ref()), |key, entry| {
         let log = logs.get_mut(&key).expect("a replica's group has the key of the local one");
-        // Unlike `Log::refill`, this accepts an entry that has become readable again.
-        log.write_large(Batch::new().refill(entry)).map(drop)
+        log.refill_confirmed(entry).map(drop)
     })?;
     drop(logs);
     let mut differences = Vec::new();

@@ -1,41 +1,43 @@
 //! Decides which lost entries can be copied from a replica, and validates them. Only reads.
 //!
 //! The replica is rejected unless the logs agree on every entry that both hold. All such entries
-//! are compared by index, term and tag. Those in and just before the range to be rewritten are also
-//! compared by a fingerprint of their plaintext, so the two logs may have different modes and keys.
-//! Of a corrupt local payload, only the CRC is known. It can reject a copy, but never confirms one.
+//! are compared by index, term and tag, and by a fingerprint of their plaintext, so the two logs may
+//! have different modes and keys. Of a corrupt local payload, only the CRC is known. It can reject a
+//! copy, but never confirms one.
 //!
 //! A copy is *confirmed* if the replica has committed it, or if both logs hold an entry of one
 //! leader at or after its index (Raft's Log Matching property). Other copies are reported as
 //! unproven, and may only end the log: see [`first_doubtful`].
 //!
 //! An application without terms stores every entry with term 0, and keeps the real term in the
-//! payload. Equal ids then prove nothing. Both logs hold an entry only if its payloads are equal,
-//! or if the replica is a backup that includes its batch. With the openraft adapter, different
-//! payloads prove nothing, and the ids decide.
+//! payload. Equal ids then prove nothing. Both logs hold an entry only if its payloads are equal, or
+//! by the evidence in [`termless`], and no unconfirmed entry is copied. With the openraft adapter,
+//! different payloads prove nothing, and the ids decide.
 //!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 use crate::{
     assess::{
         AssessedLog,
+        entries::Fingerprint,
         ledger::{
-            EntryLocation, EntryStatus, Ledger,
+            EntryStatus, Ledger,
             accept::{anchor, missing_last_id},
         },
     },
     entry::{EntryId, Index},
     envelope::Mode,
     error::Result,
-    repair::{Refusal, RepairError, fingerprints::fingerprints, salvage::LogSource},
+    repair::{Refusal, RepairError, fingerprints::fingerprints, salvage::LogSource, termless},
     snapshot::continuity::KnownId,
 };
 
-/// How many entries before the first unusable one are also compared by payload.
-const COMPARED_BEFORE_DAMAGE: u64 = 64;
 /// How many payloads are compared in one step, to bound memory use.
 const COMPARE_STEP: u64 = 1 << 16;
 
@@ -81,8 +83,8 @@ struct Agreement {
     last_equal: Option<Index>,
     /// The first equal entry that is suspect.
     first_equal_suspect: Option<Index>,
-    /// The first suspect entry without a term that is not shown to equal the replica's.
-    first_different: Option<Index>,
+    /// A suspect entry without a term is not shown to equal the replica's.
+    has_different: bool,
     /// The number of entries that count as equal by their ids, although their payloads differ.
     differing_entries: u64,
 }
@@ -134,7 +136,13 @@ pub(crate) fn merge(
         agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));
     merged.confirmed_suspect = shared.and_then(|at| ours.id(at));
     merged.unproven = unproven(ours, &merged);
-    merged.maybe_stale = first_doubtful(local.log, theirs, &merged, agreement);
+    // No leader can check an entry without a term, so an unconfirmed one would stay.
+    let is_termless = |at: &Index| theirs.id(*at).is_some_and(|id| id.term == 0);
+    let mut unconfirmed = unconfirmed_sources(&merged).map(|it| it.first).filter(is_termless);
+    let unchecked = unconfirmed.find(|&at| !termless::has_lost_batches(local, replica, at));
+    drop(unconfirmed);
+    let doubtful = first_doubtful(local.log, theirs, &merged, agreement);
+    merged.maybe_stale = doubtful.into_iter().chain(unchecked).min();
     Ok(merged)
 }
 
@@ -224,13 +232,8 @@ fn first_doubtful(
         let copies = rest.take_while(|source| source.theirs);
         copies.map(|source| source.first.max(from)).find(|&at| ours.id(at) != theirs.id(at))
     });
-    // Without terms, nothing shows that the replica's leader would have replaced a local entry.
-    let replacing = agreement.first_different.and_then(|from| {
-        let mut copies = unconfirmed_sources(merged);
-        copies.find(|source| source.last >= from).map(|source| source.first.max(from))
-    });
     let stranded = first_stranded(local, theirs, &merged.sources, agreement);
-    [unjoined, unshared.or(unconfirmed), replacing, stranded].into_iter().flatten().min()
+    [unjoined, unshared.or(unconfirmed), stranded].into_iter().flatten().min()
 }
 
 /// Returns the first local entry after a copy that nothing shows to be the entry which it replaces.
@@ -327,46 +330,59 @@ fn unproven(ours: &Ledger, merged: &MergedEntries) -> Option<Index> {
     unconfirmed_sources(merged).map(|source| source.first).chain(in_tail).min()
 }
 
-/// Checks that the logs agree on the id of every entry that both know, and on the payloads from
-/// shortly before the first unusable entry.
+/// Checks that the logs agree on the id and the payload of every entry that both know.
 fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<Agreement, RepairError> {
     let ours = &local.log.ledger;
     let theirs = &replica.log.ledger;
-    let checked_from = ours.first_unusable().saturating_sub(COMPARED_BEFORE_DAMAGE);
+    let identified = termless::identified_payloads(local, replica)?;
     let mut agreement = Agreement::default();
+    // The replica's fingerprints from `at` on. Each corrupt local payload is a step of its own.
+    let mut copies = Vec::new().into_iter();
     let mut at = ours.state.first;
     while at < ours.state.next {
-        let step_end =
-            if at < checked_from { checked_from - 1 } else { at.saturating_add(COMPARE_STEP) };
-        let last = theirs.same_status_until(at).min(ours.same_status_until(at)).min(step_end);
+        let is_compared = ours.id(at).is_some() && theirs.is_usable(at);
+        let step = if is_compared { COMPARE_STEP } else { Index::MAX };
+        let step_last = at.saturating_add(step).min(ours.state.next - 1);
+        let their_last = match copies.len() {
+            0 => theirs.same_status_until(at).min(step_last),
+            len => at + (len as u64 - 1),
+        };
+        let last = their_last.min(ours.same_status_until(at));
+        let count = usize::try_from(last - at + 1).unwrap_or(usize::MAX);
         match ours.id(at).zip(theirs.certain_id(at)) {
-            Some((own, other)) if own == other && at >= checked_from && theirs.is_usable(at) => {
-                agreement.compare(local, replica, at..=last)?;
+            Some((own, other)) if own == other && theirs.is_usable(at) => {
+                if copies.len() == 0 {
+                    copies = fingerprints(replica, at..=their_last)?.into_iter();
+                }
+                let step = &copies.as_slice()[..count.min(copies.len())];
+                let compared = compare_payloads(local, at..=last, step, &identified)?;
+                agreement.add(local, replica, at..=last, &compared)?;
             }
             Some((own, other)) if own != other && ours.certain_id(at).is_some() => {
                 return Err(term_conflict(own, other).into());
             }
             _ => {}
         }
+        copies.nth(count - 1);
         at = last + 1;
     }
     Ok(agreement)
 }
 
 impl Agreement {
-    /// Compares the payloads of `indexes`, which have one status and the same ids in both logs.
-    fn compare(
+    /// Adds the `compared` payloads of `indexes`, which have one status and the same ids in both logs.
+    fn add(
         &mut self,
         local: LogSource<'_>,
         replica: LogSource<'_>,
         indexes: RangeInclusive<Index>,
+        compared: &[Comparison],
     ) -> Result<(), RepairError> {
         let ours = &local.log.ledger;
         let first = *indexes.start();
         let is_suspect = ours.certain_id(first).is_none();
         // A lost batch can have replaced an entry with one of the same id only if it has no term.
         let may_differ = is_suspect && ours.id(first).is_some_and(|id| id.term == 0);
-        let compared = compare_payloads(local, replica, indexes.clone())?;
         let id_decides = ours.id(first).is_some_and(|id| id_decides(local, replica, id));
         if id_decides {
             let differing = compared.iter().filter(|it| matches!(it, Comparison::Different(_)));
@@ -391,12 +407,10 @@ impl Agreement {
         }
         if end > first && !is_suspect {
             self.last_equal = Some(end - 1);
-        } else if end > first && self.first_different.is_none() {
+        } else if end > first && !self.has_different {
             self.first_equal_suspect.get_or_insert(first);
         }
-        if may_differ && indexes.contains(&end) {
-            self.first_different.get_or_insert(end);
-        }
+        self.has_different |= may_differ && indexes.contains(&end);
         Ok(())
     }
 }
@@ -408,17 +422,18 @@ enum Comparison {
     Different([u32; 2]),
 }
 
-/// Compares the payloads of `indexes`. Returns nothing for a corrupt one that cannot be decided.
+/// Compares the payloads of `indexes` with their `copies`. Returns nothing for a corrupt one that has
+/// no term and is not `identified`.
 fn compare_payloads(
     local: LogSource<'_>,
-    replica: LogSource<'_>,
     indexes: RangeInclusive<Index>,
+    copies: &[Fingerprint],
+    identified: &BTreeSet<Index>,
 ) -> Result<Vec<Comparison>> {
     let first = *indexes.start();
-    let copies = fingerprints(replica, indexes.clone())?;
     let status = local.log.ledger.range_at(first).map(|range| range.status);
-    if let Some(EntryStatus::BadPayload { term, crc, location, .. }) = status {
-        let is_identified = term > 0 || has_from_same_batch(local, replica, first, location);
+    if let Some(EntryStatus::BadPayload { term, crc, .. }) = status {
+        let is_identified = term > 0 || identified.contains(&first);
         return Ok(match crc.zip(copies.first()) {
             Some((crc, copy)) if crc != copy.crc => vec![Comparison::Different([crc, copy.crc])],
             Some(_) if is_identified => vec![Comparison::Equal],
@@ -426,27 +441,11 @@ fn compare_payloads(
         });
     }
     let pairs = fingerprints(local, indexes)?.into_iter().zip(copies);
-    let compared = pairs.map(|(own, copy)| match own == copy {
+    let compared = pairs.map(|(own, copy)| match own == *copy {
         true => Comparison::Equal,
         false => Comparison::Different([own.crc, copy.crc]),
     });
     Ok(compared.collect())
-}
-
-/// Returns whether the replica has a copy of the local segment that includes the batch at `own`,
-/// and no later batch of the replica has replaced the entry `index`.
-fn has_from_same_batch(
-    local: LogSource<'_>,
-    replica: LogSource<'_>,
-    index: Index,
-    own: EntryLocation,
-) -> bool {
-    let segments = local.segment(own.segment).zip(replica.segment(own.segment));
-    let start = replica.log.ledger.range_at(index).and_then(|range| range.status.location());
-    // A header has the log's id and a random salt.
-    segments.is_some_and(|(ours, theirs)| ours.header == theirs.header && own.offset < theirs.end)
-        && local.log.number == replica.log.number
-        && start.is_some_and(|start| start.segment == own.segment && start.offset <= own.offset)
 }
 
 /// Returns whether the two logs may store the entry `id` with different bytes.

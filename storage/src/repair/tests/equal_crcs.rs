@@ -88,9 +88,9 @@ fn the_entry_of_a_deposed_leader_does_not_replace_a_damaged_one() {
     }
 }
 
-/// The application needs `maybe_lost` to lower a commit index that the repair cannot see.
+/// The repair cannot see such a commit index, and so could not lower it.
 #[test]
-fn maybe_lost_covers_the_unconfirmed_copies_below_a_commit_index_in_a_slot() {
+fn no_unconfirmed_entry_is_copied_below_a_commit_index_in_a_slot() {
     for (cluster, place) in clusters().flat_map(|it| [(it.clone(), IN_HEADER), (it, IN_PAYLOAD)]) {
         let fs = SimFs::new(1);
         let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
@@ -105,7 +105,8 @@ fn maybe_lost_covers_the_unconfirmed_copies_below_a_commit_index_in_a_slot() {
         drop(log);
         groups.close().unwrap();
         fs.flip_bit(Dir::Root, &file, place(start, end), 3);
-        let (_, loss) = cluster.repaired(&fs, &cluster.replica(&[1; 3], 0)).unwrap();
+        let (kept, loss) = cluster.repaired(&fs, &cluster.replica(&[1; 3], 0)).unwrap();
+        assert!(entries[..2].starts_with(&kept), "{cluster:?}");
         assert_eq!(loss, Some(DataLoss::SyncedData), "{cluster:?}");
         assert!(open(&fs, cluster.key).maybe_lost().is_some_and(|it| it <= DAMAGED), "{cluster:?}");
     }
@@ -145,12 +146,13 @@ fn later_entries_with_other_bytes_confirm_nothing() {
 }
 
 #[test]
-fn a_copy_that_may_be_another_entry_ends_the_log_and_records_a_loss() {
+fn a_copy_that_may_be_another_entry_is_taken_only_if_the_replica_has_committed_it() {
     for cluster in clusters() {
         for (leaders, replica_commit) in [(&[1, 1, 1][..], 2), (&[1, 1, 1, 1], 3)] {
             let fs = cluster.damaged(leaders, 2, IN_PAYLOAD);
             let replica = cluster.replica(&[1, 1, 2], replica_commit);
-            let expected = (cluster.entries(&[1, 1, 2]), Some(DataLoss::SyncedData));
+            let committed = &[1, 1, 2][..usize::try_from(replica_commit).unwrap()];
+            let expected = (cluster.entries(committed), Some(DataLoss::SyncedData));
             assert_eq!(cluster.repaired(&fs, &replica), Some(expected), "{cluster:?} {leaders:?}");
         }
     }
@@ -196,7 +198,11 @@ fn a_backup_restores_the_last_entry_only_if_it_has_the_same_batch() {
         fs.flip_bit(Dir::Root, &file, IN_PAYLOAD(0, end), 3);
         let (entries, loss) = cluster.repaired(&fs, &backups[usize::from(!is_stale)]).unwrap();
         assert_eq!(loss, is_stale.then_some(DataLoss::SyncedData), "{cluster:?}");
-        assert!(is_stale || entries == cluster.entries(&[1, 1, 2]), "{cluster:?}");
+        assert_eq!(
+            entries,
+            cluster.entries(&[1, 1, 2][..3 - usize::from(is_stale)]),
+            "{cluster:?}"
+        );
     }
 }
 

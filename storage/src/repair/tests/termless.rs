@@ -56,8 +56,8 @@ fn leader_at(runs: &[Run], index: Index) -> Option<String> {
     run.map(|run| format!("leader {}", run.2))
 }
 
-/// Repairs the selected log, and checks that it holds the entries of `runs`, or a loss is reported
-/// and other entries only end it. Returns whether the repair was complete.
+/// Repairs the selected log, and checks that it holds the entries of `runs`, or a prefix of them
+/// and reports a loss. Returns whether the repair was complete.
 fn is_complete(fs: &SimFs, replica: &SimFs, key: Option<u64>, runs: &[Run]) -> bool {
     let request =
         RepairOptions { replica: Some(replica), ..RepairOptions::default() }.for_group(key);
@@ -71,8 +71,8 @@ fn is_complete(fs: &SimFs, replica: &SimFs, key: Option<u64>, runs: &[Run]) -> b
     };
     let end = log.next_log_index();
     let right_end = (1..end).find(|index| !is_right(index)).unwrap_or(end);
-    assert_eq!((right_end..end).find(is_right), None, "entry {right_end} is stale");
-    if right_end < end || leader_at(runs, end).is_some() {
+    assert_eq!(right_end, end, "entry {right_end} is stale");
+    if leader_at(runs, end).is_some() {
         assert_eq!(log.data_loss(), Some(DataLoss::SyncedData), "from {right_end} on");
         assert!(log.maybe_lost().is_some_and(|index| index <= right_end));
     }
