@@ -4,6 +4,7 @@ use std::{cell::RefCell, collections::BTreeMap, error::Error, ops::ControlFlow, 
 
 use hardlog::{
     Batch, DataLoss, Entry, Groups, Log, OnDamage, Options, backup,
+    error::InvalidBatch,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{self, Condition, LiveEntries, LiveItem, Outcome, VerifyOptions},
     repair::{
@@ -148,6 +149,19 @@ impl<'a> Trial<'a> {
             ensure!(log.prev_id() == prev || is_lost, "{key:?} starts after {:?}", log.prev_id());
         }
         Ok(if covered + 1 < log.first_log_index() { 0 } else { end })
+    }
+
+    /// Refills the faulty entries. Without terms, a digest may not confirm a copy on its own.
+    pub(super) fn refill(&self, key: Key, log: &mut Log) -> Checked {
+        for faulty in log.faulty_entries() {
+            let entry = self.history.models[&key].entry(key, faulty.id.index);
+            match log.refill(&entry.ok_or("an unknown entry is faulty")?) {
+                Err(hardlog::Error::Invalid(InvalidBatch::Unconfirmed(_)))
+                    if self.is_termless() => {}
+                refilled => drop(refilled.and_then(|_| log.at(faulty.id.index))?),
+            }
+        }
+        Ok(())
     }
 
     /// Opens the directory, and judges the logs that are not corrupt.
@@ -327,14 +341,12 @@ fn refill(trial: &Trial<'_>) -> Checked {
         return Ok(());
     }
     let mut ends = Ends::new();
-    for (&key, model) in &trial.history.models {
+    for &key in trial.history.models.keys() {
         let Ok(mut log) = key.map_or_else(|| groups.default_log(), |key| groups.get(key)) else {
             continue;
         };
         log.scrub_now();
-        for faulty in log.faulty_entries() {
-            log.refill(&model.entry(key, faulty.id.index).ok_or("an unknown entry is faulty")?)?;
-        }
+        trial.refill(key, &mut log)?;
         ends.insert(key, trial.judge(key, &log)?);
     }
     // Seal the refills, so that a quick assessment finds them only in an index file.
@@ -460,10 +472,7 @@ fn repair_from_peers(trial: &Trial<'_>) -> Checked {
     };
     trial.record("repair from peers", true);
     trial.judge(None, &log)?;
-    for faulty in log.faulty_entries() {
-        log.refill(&model.entry(None, faulty.id.index).ok_or("an unknown entry is faulty")?)?;
-        log.at(faulty.id.index)?;
-    }
+    trial.refill(None, &mut log)?;
     trial.judge(None, &log).map(drop)
 }
 

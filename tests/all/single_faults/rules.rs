@@ -102,10 +102,7 @@ fn scrub_and_refill(trial: &Trial<'_>) -> Checked {
         return Ok(());
     }
     for (&key, log) in &mut node.logs {
-        for faulty in log.faulty_entries() {
-            let entry = trial.history.models[&key].entry(key, faulty.id.index);
-            log.refill(&entry.ok_or("an unknown entry is faulty")?)?;
-        }
+        trial.refill(key, log)?;
     }
     let refilled = node.ensure_kept(&before, "a refill")?;
     let is_whole = node.is_whole(&refilled);

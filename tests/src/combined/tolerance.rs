@@ -65,6 +65,8 @@ tolerances! {
     FaultyEntry: "durability.md", "an open that finds a damaged payload fails with `Corrupt`";
     /// A refill is refused if `batch_max` was lowered below its length.
     OversizedRefill: "durability.md", "A refill must fit in `batch_max`";
+    /// Without terms, a refill is refused if the header or the other payloads of its batch are lost.
+    UnconfirmedRefill: "recovery.md", "`Log::refill` refuses a copy that the digest";
     /// The groups of a damaged batch or a lost segment may be corrupt.
     Gap: "library.md", "`get` returns `Corrupt` for the affected groups";
     /// A damaged snapshot may be unreadable, stop its group, and keep the older ones on disk.

@@ -1,6 +1,6 @@
 //! The steps that write to one log.
 
-use hardlog::{Entry, Error, Ticket};
+use hardlog::{Entry, Error, Ticket, error::InvalidBatch};
 
 use super::{
     Check,
@@ -190,6 +190,10 @@ impl World {
         let is_oversized = entry.payload.len() as u64 + BATCH_OVERHEAD_MAX > log.batch_max();
         if is_oversized && matches!(result, Err(Error::TooLarge { .. })) {
             self.tolerate(Tolerance::OversizedRefill);
+        } else if entry.term() == 0
+            && matches!(result, Err(Error::Invalid(InvalidBatch::Unconfirmed(_))))
+        {
+            self.tolerate(Tolerance::UnconfirmedRefill);
         } else if let Some(ticket) = self.accept("refill", result)? {
             self.count("entries refilled");
             self.session().remedies.push((ticket, Remedy::Refill(key, entry.index())));
