@@ -74,6 +74,7 @@ fn the_header_is_as_documented() {
         initial_synced_len: 12_376,
         recycled: false,
         has_sound_rows: false,
+        guards_end: false,
         has_digests: true,
         format: Format::SingleLog,
         encoding: Encoding::Plain,

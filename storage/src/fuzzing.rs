@@ -58,6 +58,7 @@ const HEADER: SegmentHeader = SegmentHeader {
     initial_synced_len: 0,
     recycled: false,
     has_sound_rows: false,
+    guards_end: false,
     has_digests: false,
     format: Format::SingleLog,
     encoding: Encoding::Plain,

@@ -8,6 +8,7 @@
 mod digests;
 mod envelopes;
 mod groups;
+mod guarded_end;
 mod packed;
 
 use std::{

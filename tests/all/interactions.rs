@@ -62,7 +62,8 @@ fn an_earlier_acknowledgement_does_not_clear_a_later_loss() {
         log.append_commands(1, ["torn"]).unwrap();
         let fs = fs.kill_image();
         let newest = evidence::segments(&fs).pop().unwrap();
-        fs.flip_bit(Dir::Root, &newest.name, newest.headers.last().unwrap().at as u64, 0);
+        let at = newest.headers.last().unwrap().at as u64;
+        fs.zero(Dir::Root, &newest.name, at..at + 8);
         for _ in 0..3 {
             assert_eq!(open(&fs).maybe_lost(), Some(if has_groups { 2 } else { 1 }));
         }
@@ -301,7 +302,8 @@ fn a_repair_without_a_state_keeps_an_unacknowledged_loss() {
     log.append_commands(1, ["torn"]).unwrap();
     let fs = fs.kill_image();
     let newest = evidence::segments(&fs).pop().unwrap();
-    fs.flip_bit(Dir::Root, &newest.name, newest.headers.last().unwrap().at as u64, 0);
+    let at = newest.headers.last().unwrap().at as u64;
+    fs.zero(Dir::Root, &newest.name, at..at + 8);
     let mut log = open(&fs);
     assert_eq!(log.maybe_lost(), Some(1));
     log.save_term(2).unwrap();

@@ -19,6 +19,7 @@
 //! | `interactions` | The faults that randomized tests found stay fixed |
 //! | `interrupted_copies` | An interrupted backup or recovery never opens as a shorter log |
 //! | `io_faults` | A log and groups survive a fault at any file system call, and a log a full disk |
+//! | `last_writes` | A cut, a flipped bit or a lost page at the end of the log is not taken for a torn write |
 //! | `lost_writes` | A batch that fails only its digest is reported, and never copied |
 //! | `model` | The format model loses no data, and needs each of its rules |
 //! | `persister` | The persister of the API reference runs a cluster through power cuts |
@@ -66,6 +67,8 @@ mod interactions;
 mod interrupted_copies;
 #[cfg(test)]
 mod io_faults;
+#[cfg(test)]
+mod last_writes;
 #[cfg(test)]
 mod lost_writes;
 #[cfg(test)]

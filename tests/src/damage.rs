@@ -2,9 +2,9 @@
 //!
 //! The log has every kind of record in two sealed segments and an active one, and a snapshot. It
 //! was synced but not closed, so its last batch is acknowledged but not proven durable. Damage to
-//! that batch may be reported as an unproven end, but must not go unreported. Each damaged copy is
-//! opened with both [`OnDamage`] modes, read back and compared with the original. Faulty entries
-//! are refilled, after which nothing may be missing.
+//! that batch may be reported as an unproven end, unless it is a flipped bit or a cut, and must not
+//! go unreported. Each damaged copy is opened with both [`OnDamage`] modes, read back and compared
+//! with the original. Faulty entries are refilled, after which nothing may be missing.
 
 pub mod table;
 
@@ -350,11 +350,7 @@ impl SampleLog {
 
     /// Whether the damage can make the last segment identical to an earlier version of itself.
     pub(crate) fn is_rollback(&self, damage: &Damage) -> bool {
-        match *damage {
-            Damage::Old(file, _) => file == self.last(),
-            Damage::Cut(file, len) => file == self.last() && len.is_multiple_of(PAGE),
-            _ => false,
-        }
+        matches!(*damage, Damage::Old(file, _) if file == self.last())
     }
 
     fn outcome(&self, damage: &Damage, on_damage: OnDamage) -> Check<Outcome> {
@@ -390,6 +386,9 @@ impl SampleLog {
         let low = (view.commit + 1).max(view.first);
         if report.verdict == Some(Verdict::Unproven) && report.maybe_lost.is_some_and(|l| l <= low)
         {
+            ensure!(!matches!(damage, Damage::Bit(..)), "a flipped bit counts as a torn write");
+            let hides_cut = matches!(damage, Damage::Cut(..)) && !report.vote_maybe_lost();
+            ensure!(!hides_cut, "a truncation counts as a torn write");
             return Ok(Outcome::Unproven);
         }
         ensure!(self.is_rollback(damage), "data is silently lost: {}", view.brief());

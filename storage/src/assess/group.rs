@@ -21,7 +21,7 @@ use crate::{
         state::LogState,
     },
     entry::{EntryId, Index},
-    error::Reason,
+    error::{Evidence, Reason},
     fs::overlay::RootFiles,
     hard_state::data_loss::DataLoss,
     layout::SegmentId,
@@ -107,6 +107,9 @@ impl HiddenHardState {
     /// A batch that changes the hard state and the marker that repeats it are written together but
     /// never share a page. Damage confined to one page therefore destroys at most one of the two.
     pub(super) fn may_be_in(gap: &Gap) -> bool {
+        if matches!(gap.evidence, Evidence::FlippedBit(_)) {
+            return false;
+        }
         // Without a later valid header, the extent is unknown: the file may have been truncated.
         let last = gap.next_seq.map_or(u64::MAX, |_| gap.to.saturating_sub(1).max(gap.from));
         gap.in_state || gap.from == BATCHES_OFFSET || gap.from / PAGE != last / PAGE

@@ -12,7 +12,7 @@
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
-use super::{BATCH_HEADER_LEN, PAGE, crc::header_crc, magic_at};
+use super::{BATCH_HEADER_LEN, PAGE, crc::header_crc, magic_at, marker_offset};
 
 /// The encoded length of an end mark.
 pub(crate) const END_MARK_LEN: usize = 24;
@@ -64,12 +64,15 @@ pub(crate) const fn untouched_from(end: u64) -> u64 {
     (end + END_TRAILER_LEN as u64).next_multiple_of(PAGE)
 }
 
-/// Returns where the write of a batch or marker at `offset` starts, if the data before it ends at `end`.
+/// The byte after the zero header, in the padding before a marker that is written alone.
 ///
-/// In a recycled file, it erases the last end mark. If a marker's page were lost, that mark would
-/// hide the batches that follow there.
-pub(crate) const fn write_start(end: u64, offset: u64, is_recycled: bool) -> u64 {
-    if is_recycled { end } else { offset }
+/// Later batches share the marker's page. If that page is lost, the tag shows that the file did not
+/// end before it. See "Markers" in `docs/format.md`.
+pub(crate) const MARKER_TAG: u8 = 0xff;
+
+/// Returns the offset of the tag after a batch that ends at `end`, if the padding has room for it.
+pub(crate) fn tag_offset(end: u64) -> Option<u64> {
+    Some(end + BATCH_HEADER_LEN as u64).filter(|offset| *offset < marker_offset(end))
 }
 
 #[cfg(test)]

@@ -37,6 +37,7 @@ pub(crate) mod digest;
 mod encode;
 pub(crate) mod end_mark;
 pub(crate) mod filter;
+pub(crate) mod flipped;
 mod format;
 pub(crate) mod groups;
 pub(crate) mod hard_state;

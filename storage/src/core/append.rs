@@ -78,10 +78,15 @@ impl Core {
 
 impl Writer {
     pub(crate) fn write_marker(&mut self) -> Result<bool> {
+        self.write_marker_as(false)
+    }
+
+    /// Like [`Self::write_marker`]. With `is_last`, no batch will follow the marker.
+    pub(crate) fn write_marker_as(&mut self, is_last: bool) -> Result<bool> {
         let seq = self.stream.offsets().seq();
         let marker = self.groups.encode_marker(self.format(), seq, self.retention.oldest(), &[]);
         let copy = self.staged_tail.is_some().then(|| marker.clone());
-        let is_written = self.stream.marker(marker)?;
+        let is_written = self.stream.marker(marker, is_last)?;
         if is_written {
             if let Some(tail) = &mut self.staged_tail {
                 tail.record(None, copy);

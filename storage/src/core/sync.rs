@@ -102,6 +102,6 @@ impl Core {
         }
         let _io = self.read_shared.pending_io.begin(IoSlot::Sync);
         // DURABILITY: each caller documents the guarantee that relies on this call.
-        segment.file.sync().map_err(|e| Error::io("sync", &segment.path, e))
+        segment.sync()
     }
 }

@@ -268,6 +268,10 @@ pub enum Evidence {
     /// The sector at this offset cannot be read, which no torn write causes.
     #[error("the sector at offset {0:#x} cannot be read, and may have held synced data")]
     Unreadable(u64),
+    /// The write is complete except for one bit of the byte at this offset. A torn write lacks
+    /// whole sectors.
+    #[error("only one bit is wrong, at offset {0:#x}, so the write was not torn")]
+    FlippedBit(u64),
 }
 
 impl Evidence {

@@ -508,7 +508,7 @@ impl Groups {
     pub fn close(self) -> Result<()> {
         let wal = self.engine.wal();
         wal.check_process()?;
-        wal.rotation.sync_with_marker().inspect_err(|_| wal.shut_down())?;
+        wal.rotation.sync_with_marker(true).inspect_err(|_| wal.shut_down())?;
         wal.close()
     }
 

@@ -42,7 +42,7 @@ impl Log {
         // Appenders fail once the handle's token is dropped.
         drop(owner);
         engine.wal().check_process()?;
-        engine.wal().rotation.sync_with_marker()?;
+        engine.wal().rotation.sync_with_marker(Arc::strong_count(&engine) == 1)?;
         // The directory stays open for its other handles, if it has any.
         Arc::into_inner(engine).map_or(Ok(()), |engine| engine.wal().close())
     }

@@ -10,7 +10,6 @@ use crate::{
     batch::{
         block_start,
         change::Change,
-        end_mark::write_start,
         groups::{GroupNumber, changes::GroupChanges, rows::StateRow},
         state::LogState,
     },
@@ -94,16 +93,20 @@ impl BatchList {
 
     /// Returns the position of the last record that ends before the block in which the writes after
     /// the last proven record start. The data ends at `end`. More records never lower it.
+    ///
+    /// `has_written_padding` says whether the write of a marker began at the given end of a record.
     pub(crate) fn last_sealable(
         &self,
         is_proven: impl Fn(&BatchRecord) -> bool,
-        is_recycled: bool,
+        has_written_padding: impl Fn(u64) -> bool,
         end: u64,
         block: u64,
     ) -> usize {
         let proven = self.kept.iter().rposition(is_proven).unwrap_or(0);
-        let start_of =
-            |next: &BatchRecord| write_start(self.kept[proven].end, next.offset, is_recycled);
+        let start_of = |next: &BatchRecord| match self.kept[proven].end {
+            end if end < next.offset && has_written_padding(end) => end,
+            _ => next.offset,
+        };
         let floor = block_start(self.kept.get(proven + 1).map_or(end, start_of), block);
         let last = self.kept.partition_point(|item| item.end <= floor).saturating_sub(1);
         // The batches to copy must be contiguous, so never seal before a gap.

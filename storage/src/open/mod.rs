@@ -328,7 +328,7 @@ impl TailPlan {
         let is_small = outline.condition == Condition::Intact
             && outline.batches.totals.len <= replace_max(options)
             && !(header.confines_damage() && outline.may_record_repair(header.initial_synced_len));
-        let sealable = outline.last_sealable(header, fs.block());
+        let sealable = outline.last_sealable(found, fs.block());
         let seals_all = must_seal_all(outline, sealable);
         let proven = if seals_all { outline.batches.len() - 1 } else { sealable };
         let is_loaded = !seals_all && (is_small || may_be_standby(fs, outline, found.len));

@@ -124,11 +124,23 @@ impl SegmentOutline {
     /// Returns the position of the record at whose end the segment can be sealed. That is the last
     /// record that is proven durable and ends before the block containing the first unproven
     /// record. See "Succession" in docs/format.md.
-    pub(crate) fn last_sealable(&self, header: &SegmentHeader, block: u64) -> usize {
+    pub(crate) fn last_sealable(&self, segment: &SegmentFile, block: u64) -> usize {
+        // After a read error, assuming a tag only copies more.
+        self.last_sealable_if(&segment.header, block, |end| segment.has_tag(end).unwrap_or(true))
+    }
+
+    /// Like [`Self::last_sealable`]. `has_tag` says whether a marker's tag follows an offset.
+    fn last_sealable_if(
+        &self,
+        header: &SegmentHeader,
+        block: u64,
+        has_tag: impl Fn(u64) -> bool,
+    ) -> usize {
         let is_proven = |item: &BatchRecord| {
             item.end <= header.initial_synced_len || (item.seq <= self.durable && !item.marker)
         };
-        self.batches.last_sealable(is_proven, header.recycled, self.ending.valid_end, block)
+        let has_written_padding = |end| header.recycled || header.guards_end && has_tag(end);
+        self.batches.last_sealable(is_proven, has_written_padding, self.ending.valid_end, block)
     }
 
     /// Passes the released records of `segment` to `each`, by scanning it again.
@@ -230,7 +242,7 @@ impl OutlineReader<'_> {
     fn release(&mut self, keep: Keep, mut each: impl FnMut(&SegmentOutline, &BatchRecord)) {
         let outline = &mut self.outline;
         let first_kept = match keep.block {
-            Some(block) => outline.last_sealable(&self.segment.header, block),
+            Some(block) => outline.last_sealable_if(&self.segment.header, block, |_| true),
             None => outline.batches.len() - 1,
         };
         let count = first_kept - outline.batches.released_count;

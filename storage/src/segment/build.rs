@@ -17,7 +17,7 @@ use std::{
 use crate::{
     batch::{
         BATCH_HEADER_LEN, HeaderParams, PAGE, complete_header,
-        end_mark::{EndMark, untouched_from},
+        end_mark::{EndMark, MARKER_TAG, tag_offset, untouched_from},
         groups::rows,
         marker_offset, pad_to_block,
     },
@@ -31,6 +31,7 @@ use crate::{
     segment::{
         fill,
         header::{BATCHES_OFFSET, SegmentHeader},
+        length::SPARE_LEN,
     },
 };
 
@@ -181,8 +182,14 @@ impl NewSegment {
             header.id
         );
         let has_sound_rows = header.confines_damage();
-        let header =
-            SegmentHeader { created, recycled, has_sound_rows, initial_synced_len: 0, ..header };
+        let header = SegmentHeader {
+            created,
+            recycled,
+            has_sound_rows,
+            guards_end: true,
+            initial_synced_len: 0,
+            ..header
+        };
         Self {
             block: fs.block(),
             file,
@@ -335,7 +342,14 @@ impl NewSegment {
             let at = end + BATCH_HEADER_LEN as u64;
             self.write(&mark.encode(self.header.salt, at), at)?;
         }
-        let preallocate_to = preallocate_to(end).next_multiple_of(PAGE);
+        if self.header.initial_synced_len != 0
+            && let Some(tag) = tag_offset(before)
+        {
+            // The initial synced length does not show that this marker existed.
+            self.write(&[MARKER_TAG], tag)?;
+        }
+        let spare_end = marker_offset(end) + SPARE_LEN;
+        let preallocate_to = preallocate_to(end).max(spare_end).next_multiple_of(PAGE);
         zeros(written.max(self.len), preallocate_to)?;
         if self.header.initial_synced_len == 0 {
             self.end_initial_contents();

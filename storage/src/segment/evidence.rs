@@ -16,6 +16,7 @@ use crate::{
     fs::sectors::ranges_between,
     segment::{
         file::SegmentFile,
+        flipped::FlippedBit,
         scan::{FoundBatch, ReadContext, SearchHit, content_end, search},
         unreadable::UnreadableTail,
         verdict::{Observed, Row, Verdict, classify},
@@ -48,6 +49,8 @@ pub(crate) struct Classification {
     pub(crate) verdict: Verdict,
     pub(crate) evidence: Evidence,
     pub(crate) tail: TailScan,
+    /// The batch at the suspect point as it was written, if a flipped bit is the evidence.
+    pub(crate) flipped_batch: Option<FoundBatch>,
 }
 
 impl SegmentFile {
@@ -94,7 +97,7 @@ impl SegmentFile {
         };
         // Only now has every sector of the tail been read.
         let unreadable = UnreadableTail::new(self.file.lost_ranges(), at.valid_end);
-        let observed = Observed {
+        let mut observed = Observed {
             before_initial_synced_len,
             before_sealed_end,
             recorded_durable: tail.durable.is_some_and(|(_, durable)| durable >= at.seq),
@@ -102,7 +105,15 @@ impl SegmentFile {
             untouched: untouched && !unreadable.hides_next_write(),
             marker_was_due: at.marker_due,
             is_unreadable: unreadable.is_damage(tail.known_end()),
+            has_flipped_bit: false,
         };
+        let mut flipped = None;
+        if classify(&observed).1 == Verdict::Unproven {
+            // A damaged marker matters only if it keeps the reader from a later batch.
+            let matters = |bit: &FlippedBit| bit.batch.is_some() || tail.resume_at.is_some();
+            flipped = self.flipped_bit(&context, at.valid_end, at.seq)?.filter(matters);
+            observed.has_flipped_bit = flipped.is_some();
+        }
         let (row, verdict) = classify(&observed);
         let evidence = match row {
             Row::BornEnd => Evidence::BornEnd(initial_synced_len),
@@ -111,9 +122,13 @@ impl SegmentFile {
                 Evidence::LaterBatch { offset, durable }
             }),
             Row::Zeros => Evidence::Chain,
-            Row::Otherwise => unreadable.start().map_or(Evidence::Chain, Evidence::Unreadable),
+            Row::Otherwise => match flipped {
+                Some(bit) => Evidence::FlippedBit(bit.offset),
+                None => unreadable.start().map_or(Evidence::Chain, Evidence::Unreadable),
+            },
         };
-        Ok(Classification { row, verdict, evidence, tail })
+        let flipped_batch = flipped.and_then(|bit| bit.batch);
+        Ok(Classification { row, verdict, evidence, tail, flipped_batch })
     }
 
     /// Returns the offset at which reading can continue if the corruption hit only markers.

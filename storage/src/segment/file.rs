@@ -10,7 +10,10 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    batch::{DecodeError, Section, groups::GroupNumber, lone::LoneEntry, state::LogState},
+    batch::{
+        DecodeError, Section, end_mark::tag_offset, groups::GroupNumber, lone::LoneEntry,
+        state::LogState,
+    },
     error::{Error, Evidence, Reason, Result},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
@@ -110,6 +113,11 @@ impl SegmentFile {
     /// See [`lone::read_payload`].
     pub(crate) fn read_lone(&self, offset: u64, entry: LoneEntry) -> Result<Option<Bytes>> {
         lone::read_payload(&*self.file, &self.header, offset, entry).map_err(|e| self.io(e))
+    }
+
+    /// Returns whether the tag of a marker follows the batch or marker that ends at `end`.
+    pub(crate) fn has_tag(&self, end: u64) -> Result<bool> {
+        tag_offset(end).map_or(Ok(false), |offset| Ok(self.read(offset, 1)? != [0]))
     }
 
     /// Reads `len` bytes at `offset`, or fewer at the end of the file.

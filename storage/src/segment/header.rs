@@ -38,6 +38,8 @@ const CHECKSUM_CRC32: u16 = 1;
 const RECYCLED: u64 = 1;
 /// The compatible feature bit for [`SegmentHeader::has_sound_rows`].
 const SOUND_ROWS: u64 = 2;
+/// The compatible feature bit for [`SegmentHeader::guards_end`].
+const GUARDED_END: u64 = 4;
 /// The incompatible feature bit for [`Format::Groups`].
 pub(crate) const GROUPS: u64 = 1;
 /// The incompatible feature bit for [`SegmentHeader::has_digests`].
@@ -91,6 +93,10 @@ pub(crate) struct SegmentHeader {
     /// repeats no such record, so it can replace a lost row only if there was none. Earlier
     /// releases leave this unset, and so does a single log.
     pub(crate) has_sound_rows: bool,
+    /// Whether the writer leaves evidence for the loss of the file's last pages: a durable spare
+    /// page after each write (`segment::length`), and a [tag](crate::batch::end_mark::MARKER_TAG)
+    /// before each marker that is written alone.
+    pub(crate) guards_end: bool,
     /// Whether every batch has a [`digest`]. The segments of one chain may differ in this.
     pub(crate) has_digests: bool,
     /// The format of the batches.
@@ -160,7 +166,8 @@ impl SegmentHeader {
         // No read-only compatible features are defined.
         let recycled = if self.recycled { RECYCLED } else { 0 };
         let sound_rows = if self.has_sound_rows { SOUND_ROWS } else { 0 };
-        LE::write_u64(&mut out[field::COMPAT], recycled | sound_rows);
+        let guarded_end = if self.guards_end { GUARDED_END } else { 0 };
+        LE::write_u64(&mut out[field::COMPAT], recycled | sound_rows | guarded_end);
         let groups = if self.format == Format::Groups { GROUPS } else { 0 };
         let digests = if self.has_digests { DIGESTS } else { 0 };
         LE::write_u64(&mut out[field::INCOMPAT], groups | digests | self.encoding.features());
@@ -270,6 +277,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         initial_synced_len,
         recycled: compat & RECYCLED != 0,
         has_sound_rows: compat & SOUND_ROWS != 0,
+        guards_end: compat & GUARDED_END != 0,
         has_digests: features & DIGESTS != 0,
         format,
         encoding,
@@ -292,6 +300,7 @@ mod tests {
             initial_synced_len: 8200,
             recycled: false,
             has_sound_rows: false,
+            guards_end: false,
             has_digests: false,
             format: Format::SingleLog,
             encoding: Encoding::Plain,

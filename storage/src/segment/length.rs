@@ -4,16 +4,15 @@
 //! file's length is the only evidence of that. The writer guarantees two things:
 //!
 //! - A segment is always a whole number of pages long.
-//! - Before it writes entries, it extends the file to leave `Options::reserve` bytes after them.
-//!   The sync that makes the entries durable also makes that length durable.
+//! - A write starts only when the durable length leaves a *spare page* after it, where the next
+//!   marker would start.
 //!
-//! The *reserve* is that space at the end of a segment. Entries may not use it, so that votes,
-//! truncations and trims still fit on a full disk. It is an eighth of the segment's length,
-//! at least one page and at most 1 MiB. If durable entries end within the reserve, the file was
-//! therefore longer once.
+//! A file that lacks this page, or ends inside a write, was therefore longer once.
 //!
-//! A crash can undo an extension that was never synced, so a file that ends inside a batch does not
-//! by itself prove that the file was truncated.
+//! Segments without [`guards_end`](super::header::SegmentHeader::guards_end) lack the second
+//! guarantee, so a crash can have undone an extension. Their writer left a *reserve* after entries:
+//! an eighth of the segment's length, at least one page and at most 1 MiB. It became durable with
+//! the entries. Such a file is truncated if durable entries end within that reserve.
 
 use crate::{
     batch::{
@@ -24,6 +23,9 @@ use crate::{
     fs::read_full,
     segment::{evidence::SuspectPoint, file::SegmentFile, scan::FoundBatch},
 };
+
+/// The durable space that must follow the trailer of every write.
+pub(crate) const SPARE_LEN: u64 = PAGE;
 
 /// The evidence of data loss that the length of the newest segment provides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,6 +101,8 @@ impl LengthCheck {
         let ends_in_write = lacks_header(if end.marker_due { marker } else { end.valid_end })
             || crosses_end(segment, end.valid_end, end.seq)?
             || crosses_end(segment, marker, end.seq.wrapping_sub(1))?;
+        let is_unaligned = !segment.len.is_multiple_of(PAGE);
+        let reaches_end = ends_in_write || lacks_header(marker);
         // Choose the reserve that the writer must have left. If the file ends inside a write and a
         // crash is the cause, the writer was extending the file. The configured segment size is
         // then at least the file length, so the real reserve is at least the one computed from that
@@ -107,8 +111,7 @@ impl LengthCheck {
             if ends_in_write { self.seq_in_reserve } else { self.seq_in_last_page };
         // If that batch was durable, so was the reserve after it, and no crash can have removed it.
         let lacks_reserve = first_seq_in_reserve.is_some_and(|seq| seq <= self.durable_seq);
-        let is_unaligned = !segment.len.is_multiple_of(PAGE);
-        Ok(if lacks_reserve || is_unaligned && (ends_in_write || lacks_header(marker)) {
+        Ok(if lacks_reserve || reaches_end && (is_unaligned || segment.header.guards_end) {
             LengthVerdict::Truncated
         } else if ends_in_write || is_unaligned {
             LengthVerdict::Suspicious
@@ -124,8 +127,15 @@ fn crosses_end(segment: &SegmentFile, offset: u64, seq: u64) -> Result<bool> {
     let mut bytes = [0; BATCH_HEADER_LEN + SECTION_HEADER_LEN];
     let read = read_full(&*segment.file, &mut bytes, offset).map_err(|e| segment.io(e))?;
     let len_max = segment.read_context(None).len_max(&bytes[BATCH_HEADER_LEN..]);
-    Ok(BatchHeader::peek(&bytes[..read], segment.header.salt, offset).is_some_and(|header| {
+    let salt = segment.header.salt;
+    let crosses = |header: &BatchHeader| {
         let len = header.len() as u64;
         header.seq == seq && len <= len_max && offset + len > segment.len
-    }))
+    };
+    let Some(header) = BatchHeader::peek(&bytes[..read], salt, offset).filter(crosses) else {
+        return Ok(false);
+    };
+    // The length may be what is damaged.
+    let is_cut = offset + header.metadata_len() as u64 > segment.len;
+    Ok(is_cut || header.is_crc_valid(&segment.read(offset, header.metadata_len())?, salt, offset))
 }

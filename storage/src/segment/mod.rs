@@ -20,6 +20,7 @@ mod cut_short;
 mod detached;
 pub(crate) mod evidence;
 pub(crate) mod file;
+mod flipped;
 pub(crate) mod header;
 pub(crate) mod length;
 pub(crate) mod lone;
@@ -32,7 +33,7 @@ pub(crate) mod walk;
 pub(crate) mod whole_batch;
 
 use std::{
-    io::IoSlice,
+    io::{ErrorKind, IoSlice},
     path::PathBuf,
     sync::{
         Arc, Mutex, OnceLock, PoisonError,
@@ -75,6 +76,10 @@ pub(crate) struct Segment {
     allocated: AtomicU64,
     /// Serializes changes to the preallocated space.
     filling: Mutex<()>,
+    /// The file is at least this long after any crash.
+    synced_len: AtomicU64,
+    /// Held during a sync. It keeps the first error, which the kernel reports only once.
+    sync_error: Mutex<Option<(ErrorKind, String)>>,
     /// Whether reads may map the file, because the scrubber has verified it.
     is_mappable: AtomicBool,
     /// The result of the first attempt to map the file.
@@ -120,6 +125,8 @@ impl Segment {
             preallocated_len: AtomicU64::new(preallocated_len),
             allocated: AtomicU64::new(0),
             filling: Mutex::new(()),
+            synced_len: AtomicU64::new(preallocated_len),
+            sync_error: Mutex::new(None),
             is_mappable: AtomicBool::new(false),
             map: OnceLock::new(),
             bypasses_cache: AtomicBool::new(false),
@@ -144,9 +151,36 @@ impl Segment {
         Self { created_by_process: true, ..segment }
     }
 
-    /// Records the space that was prepared while the file was built.
+    /// Records the space that was prepared while the file was built, and is synced with it.
     pub(crate) fn raise_preallocated_len(&self, len: u64) {
         self.preallocated_len.fetch_max(len, Ordering::AcqRel);
+        self.synced_len.fetch_max(len, Ordering::AcqRel);
+    }
+
+    /// Makes the completed writes and the length of the file durable.
+    ///
+    /// # Errors
+    /// `Io` or `Full`, also if an earlier sync has failed, because its pages may be lost.
+    pub(crate) fn sync(&self) -> Result<()> {
+        let mut first_error = self.sync_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let len = self.disk_len();
+        let synced = match &*first_error {
+            Some((kind, text)) => Err(std::io::Error::new(*kind, text.clone())),
+            // DURABILITY: each caller documents the guarantee that relies on this call.
+            None => self.file.sync(),
+        };
+        if let Err(error) = synced {
+            *first_error = Some((error.kind(), error.to_string()));
+            self.mark_suspect();
+            return Err(Error::io("sync", &self.path, error));
+        }
+        self.synced_len.fetch_max(len, Ordering::AcqRel);
+        Ok(())
+    }
+
+    /// Returns a length that the file has after any crash.
+    pub(crate) fn synced_len(&self) -> u64 {
+        self.synced_len.load(Ordering::Acquire)
     }
 
     /// Records that a write, sync or read failed, so the file may have bad sectors.
@@ -294,6 +328,7 @@ impl Segment {
         let end = offset + len as u64;
         let limit = self.preallocated_len();
         assert!(end <= limit, "write end {end} exceeds the preallocated length {limit}");
+        debug_assert!(end < self.synced_len(), "write end {end} leaves no durable spare page");
         debug_assert!(
             self.sealed().is_none(),
             "a write at {offset} to sealed segment {}",

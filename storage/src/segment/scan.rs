@@ -47,6 +47,11 @@ impl<'a> BufferedReader<'a> {
         Self { file, limit, buf: Vec::new(), start: 0, step: None }
     }
 
+    /// Returns a reader that has `buf` at `start`, and nothing after it.
+    pub(super) fn holding(file: &'a dyn File, start: u64, buf: Vec<u8>) -> Self {
+        Self { file, limit: start + buf.len() as u64, buf, start, step: None }
+    }
+
     /// Returns `len` bytes at `offset`, or fewer at the limit or the end of the file.
     pub(crate) fn get(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let want =

@@ -25,6 +25,8 @@ pub(crate) struct Observed {
     pub(crate) marker_was_due: bool,
     /// Unreadable sectors interrupt batches that were written, or could hold both copies of a vote.
     pub(crate) is_unreadable: bool,
+    /// One flipped bit explains why a batch cannot be read.
+    pub(crate) has_flipped_bit: bool,
 }
 
 /// The reason that a segment's valid data ends where it does.
@@ -38,7 +40,8 @@ pub enum Verdict {
     /// Only markers are damaged, and no batch is lost. A marker is a record that repeats the term
     /// and vote and shows which batches are durable.
     MarkersMissing,
-    /// Data that was durable is damaged, or data that may have been durable cannot be read.
+    /// Data that was durable is damaged, or data that may have been durable has damage that no torn
+    /// write explains.
     Corrupt,
 }
 
@@ -73,7 +76,9 @@ pub(crate) const fn classify(seen: &Observed) -> (Row, Verdict) {
         (false, false, false) if seen.untouched && !seen.marker_was_due => {
             (Row::Zeros, Verdict::CleanEnd)
         }
-        (false, false, false) if seen.is_unreadable => (Row::Otherwise, if_durable),
+        (false, false, false) if seen.is_unreadable || seen.has_flipped_bit => {
+            (Row::Otherwise, if_durable)
+        }
         (false, false, false) => (Row::Otherwise, Verdict::Unproven),
     }
 }
@@ -83,7 +88,7 @@ mod tests {
     use super::*;
 
     fn all() -> impl Iterator<Item = Observed> {
-        (0u8..128).map(|bits| Observed {
+        (0..=u8::MAX).map(|bits| Observed {
             before_initial_synced_len: bits & 1 != 0,
             before_sealed_end: bits & 2 != 0,
             recorded_durable: bits & 4 != 0,
@@ -91,6 +96,7 @@ mod tests {
             untouched: bits & 16 != 0,
             marker_was_due: bits & 32 != 0,
             is_unreadable: bits & 64 != 0,
+            has_flipped_bit: bits & 128 != 0,
         })
     }
 
@@ -125,7 +131,8 @@ mod tests {
             let durable = observed.before_initial_synced_len
                 || observed.before_sealed_end
                 || observed.recorded_durable
-                || observed.is_unreadable && (!observed.untouched || observed.marker_was_due);
+                || (observed.is_unreadable || observed.has_flipped_bit)
+                    && (!observed.untouched || observed.marker_was_due);
             let (_, verdict) = classify(&observed);
             match verdict {
                 Verdict::Corrupt => assert!(durable, "{observed:?}"),

@@ -19,6 +19,7 @@ use crate::{
         BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, PAGE, PlainAppend,
         SECTION_HEADER_LEN, SlotId,
         change::{Change, Changes},
+        end_mark::MARKER_TAG,
         groups::{
             attribution::{GapAttribution, LostRange},
             changes::{GroupChange, GroupChanges},
@@ -365,7 +366,12 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         if !self.is_thorough() || from >= to || self.segment.header.recycled {
             return Ok(Continue(()));
         }
-        let got = self.segment.read(from, usize::try_from(to - from).unwrap_or(LEN).min(LEN))?;
+        let mut got =
+            self.segment.read(from, usize::try_from(to - from).unwrap_or(LEN).min(LEN))?;
+        let may_have_tag = self.segment.header.guards_end && from >= BATCHES_OFFSET;
+        if may_have_tag && got.get(BATCH_HEADER_LEN) == Some(&MARKER_TAG) {
+            got[BATCH_HEADER_LEN] = 0;
+        }
         if is_zero(&got) {
             return Ok(Continue(()));
         }
@@ -499,8 +505,10 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             Some(found) => GapCause::Sequence(found.header.seq),
             None => self.diagnose_header(at.valid_end)?,
         };
-        let to = next.map_or(self.context.end, |next| next.offset).max(at.valid_end);
-        let resume_at = next.map(|next| ResumeAt { offset: next.offset, seq: next.prev_seq() });
+        let before_next = next.map(|next| ResumeAt { offset: next.offset, seq: next.prev_seq() });
+        let after = |lost: FoundBatch| ResumeAt { offset: lost.end(), seq: lost.header.seq };
+        let resume_at = before_next.or(outcome.flipped_batch.map(after));
+        let to = resume_at.map_or(self.context.end, |resume| resume.offset).max(at.valid_end);
         let in_state = !self.state_read;
         self.state_read |= next.is_some_and(|next| !next.state);
         self.marker_due = false;
@@ -570,7 +578,7 @@ impl Default for WalkEnd {
 impl Classification {
     /// Returns the end of a walk that stopped at `valid_end`, after the batch `seq`.
     fn ending(&self, valid_end: u64, seq: u64) -> WalkEnd {
-        let Self { row, verdict, evidence, ref tail } = *self;
+        let Self { row, verdict, evidence, ref tail, .. } = *self;
         WalkEnd {
             valid_end,
             row: Some(row),

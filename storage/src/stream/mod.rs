@@ -31,14 +31,14 @@ use self::{
 use crate::{
     batch::{
         BATCH_HEADER_LEN, HeaderParams, LARGE_BATCH_LEN, PAGE, complete_header,
-        end_mark::{EndMark, untouched_from, write_start},
+        end_mark::{EndMark, MARKER_TAG, tag_offset, untouched_from},
         marker_offset, pad_to_block,
         vectored::{CachedBytes, EncodedBatch},
     },
     error::{Error, Result},
     layout::SegmentId,
     options::Options,
-    segment::{FILL_STEP, Segment},
+    segment::{FILL_STEP, Segment, length::SPARE_LEN},
     space::sizing::Sizing,
 };
 
@@ -295,11 +295,11 @@ impl Stream {
     }
 
     /// Writes an encoded marker, stamped with the current durable sequence number, without syncing.
-    /// Returns false if it does not fit.
+    /// Returns false if it does not fit. With `is_last`, no batch will follow it.
     ///
     /// # Errors
     /// `Io`: the segment is now unwritable.
-    pub(crate) fn marker(&mut self, mut marker: Vec<u8>) -> Result<bool> {
+    pub(crate) fn marker(&mut self, mut marker: Vec<u8>, is_last: bool) -> Result<bool> {
         if self.health.is_halted() {
             return Ok(false);
         }
@@ -307,7 +307,7 @@ impl Stream {
         let seq = self.offsets.seq();
         self.stamp(&mut marker, offset, seq, Stamp::Marker);
         let end = offset + marker.len() as u64;
-        let need = self.written_to(end);
+        let need = self.written_to(end) + SPARE_LEN;
         let size = self.segment_len();
         // Without a background worker, the space may not be preallocated yet.
         if self.active().preallocated_len() < need
@@ -319,8 +319,16 @@ impl Stream {
         if need > self.active().preallocated_len() {
             return Ok(false);
         }
-        let start = write_start(self.offsets.end(), offset, self.active().header.recycled);
+        self.sync_len_for(need)?;
+        // The padding must show that the marker's page was written: it gets a tag, and loses the
+        // last end mark. Without later batches, that is not worth touching another page.
+        let has_tag = !is_last && tag_offset(self.offsets.end()).is_some();
+        let writes_padding = has_tag || self.active().header.recycled;
+        let start = if writes_padding { self.offsets.end() } else { offset };
         let mut bytes = vec![0; usize::try_from(offset - start).expect("within a segment")];
+        if has_tag {
+            bytes[BATCH_HEADER_LEN] = MARKER_TAG;
+        }
         bytes.extend(marker);
         // DURABILITY: no sync here: the marker only adds evidence about what is durable already.
         self.write_or_buffer(&mut bytes.into(), start, end, seq)?;

@@ -9,7 +9,7 @@
 //!
 //! INVARIANT: the end of the durable data and the first dirty byte are tracked separately. A marker
 //! starts on a new page, so if it is the first dirty data, a failed writeback cannot damage the
-//! bytes between those two offsets. In a recycled file, its write starts at the end of the data.
+//! bytes between those two offsets. That holds only if its write leaves the padding before it alone.
 
 use crate::batch::{PAGE, block_start};
 

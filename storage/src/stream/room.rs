@@ -12,7 +12,7 @@ use crate::{
     batch::{PAGE, marker_offset, padded_end},
     error::{Error, Result},
     options::{reserve_after, reserve_of},
-    segment::FILL_STEP,
+    segment::{FILL_STEP, length::SPARE_LEN},
     space::{
         SEGMENT_LEN_LIMIT,
         sizing::{GROWTH_MIN, GrowthForecast},
@@ -57,6 +57,8 @@ pub(crate) enum Room {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extension {
     end: u64,
+    /// The length that must be durable before the write.
+    synced_len: u64,
     /// How much to zero-fill at a time, or `None` if the space only has to be allocated.
     zero_step: Option<u64>,
 }
@@ -178,6 +180,12 @@ impl Stream {
         self.written_to(len.marker.map_or(end, marked))
     }
 
+    /// The length that the file needs for that write, if `keep_free` bytes must follow it.
+    #[inline(always)]
+    fn needed_for(&self, len: WriteLen, keep_free: u64) -> u64 {
+        self.end_of(len) + keep_free.max(SPARE_LEN)
+    }
+
     /// Whether all of the active segment is ready for writes.
     pub(crate) fn is_preallocated(&self) -> bool {
         self.active().preallocated_len() >= self.segment_len()
@@ -246,8 +254,9 @@ impl Stream {
     /// `Full` or `Io`; nothing was written.
     pub(crate) fn room(&mut self, len: WriteLen, keep_free: u64) -> Result<Room> {
         match self.check_room(len, keep_free) {
-            Room::AfterExtension(Extension { end, zero_step }) => {
-                self.extend(end, zero_step).map(|()| Room::Here)
+            Room::AfterExtension(Extension { end, synced_len, zero_step }) => {
+                self.extend(end, zero_step)?;
+                self.sync_len_for(synced_len).map(|()| Room::Here)
             }
             room => Ok(room),
         }
@@ -259,7 +268,7 @@ impl Stream {
     /// `Full` or `Io`.
     pub(crate) fn allocate_step(&self, len: WriteLen, keep_free: u64) -> Result<()> {
         let _io = self.pending_io.begin(IoSlot::Writer);
-        self.active().reserve(self.step_end(self.end_of(len) + keep_free), 0)
+        self.active().reserve(self.step_end(self.needed_for(len, keep_free)), 0)
     }
 
     fn step_end(&self, needed: u64) -> u64 {
@@ -269,7 +278,7 @@ impl Stream {
     /// The bytes by which the active segment's file must grow for a write and for
     /// [`Self::allocate_step`], or `None` if the write needs a successor.
     pub(crate) fn growth_for(&self, len: WriteLen, keep_free: u64) -> Option<u64> {
-        let needed = self.end_of(len) + keep_free;
+        let needed = self.needed_for(len, keep_free);
         let ends_segment = needed > self.active().preallocated_len().max(self.len_max())
             && !self.grows_for(len.with_reserved());
         let growth = self.step_end(needed).max(needed).saturating_sub(self.active().disk_len());
@@ -323,8 +332,9 @@ impl Stream {
     /// Extends the segment if that needs no I/O, because its file is allocated and either needs no
     /// zero-filling or `may_skip_zeros`. The caller ensures that no other thread is extending it.
     pub(crate) fn extend_without_io(&self, extension: Extension, may_skip_zeros: bool) -> bool {
-        let Extension { end, zero_step } = extension;
+        let Extension { end, synced_len, zero_step } = extension;
         (may_skip_zeros || zero_step.is_none())
+            && self.active().synced_len() >= synced_len
             && self.active().disk_len() >= end.next_multiple_of(PAGE)
             && self.extend(end, None).is_ok()
     }
@@ -351,7 +361,8 @@ impl Stream {
         if unsynced > 0 && unsynced >= self.write_window {
             return Room::AfterSync;
         }
-        let mut needed = end + keep_free;
+        let mut needed = self.needed_for(len, keep_free);
+        let synced_len = end + SPARE_LEN;
         if needed > self.active().preallocated_len() {
             if needed > self.len_max() {
                 if !self.grows_for(len.with_reserved()) {
@@ -364,9 +375,28 @@ impl Stream {
             }
             let zero_step =
                 if self.fills_active(end - at) { Some(self.zero_fill_len()) } else { None };
-            return Room::AfterExtension(Extension { end: needed, zero_step });
+            return Room::AfterExtension(Extension { end: needed, synced_len, zero_step });
+        }
+        if synced_len > self.active().synced_len() {
+            return Room::AfterExtension(Extension { end: 0, synced_len, zero_step: None });
         }
         Room::Here
+    }
+
+    /// Makes the active segment's length durable, unless at least `len` bytes of it are. Usually a
+    /// sync of batches has done that, because the file grows before its reserve is used.
+    ///
+    /// # Errors
+    /// `Full` or `Io`: the segment is now unwritable.
+    pub(super) fn sync_len_for(&self, len: u64) -> Result<()> {
+        let segment = self.active();
+        if len <= segment.synced_len() {
+            return Ok(());
+        }
+        let _io = self.pending_io.begin(IoSlot::Writer);
+        // DURABILITY: recovery takes a file that ends inside a write for a truncated one, so no
+        // crash may leave such a length. This acknowledges no batch.
+        segment.sync().inspect_err(|e| self.health.mark_unwritable(e.to_string()))
     }
 
     /// Prepares the active segment up to `end`, zero-filling it in steps of `zero_step` if given.
@@ -375,6 +405,9 @@ impl Stream {
         // evidence that the file was truncated.
         let segment = self.active();
         let end = end.next_multiple_of(PAGE);
+        if end <= segment.preallocated_len() {
+            return Ok(());
+        }
         let len = match self.growth {
             Growth::Ahead => self.file_len_for(end),
             Growth::AsNeeded => end,

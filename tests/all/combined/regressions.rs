@@ -224,6 +224,8 @@ fn a_replica_does_not_restore_the_removed_group_that_had_its_key() {
 fn a_lost_state_does_not_hide_the_loss_that_it_recorded() {
     for (has_replica, is_opened) in [(false, false), (false, true), (true, false), (true, true)] {
         let disk = SimFs::new(1);
+        // The last batch and the closing marker must share a segment.
+        let options = || options().segment_size(40 << 10);
         let open = || Groups::open_on(Arc::new(disk.clone()), options()).unwrap().0;
         let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
         let mut log = groups.add(1).unwrap();

@@ -3,7 +3,7 @@
 //!
 //! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
 
-use std::{fs, sync::Arc};
+use std::{fs, path::Path, sync::Arc};
 
 use hardlog::{
     Batch, Class, Entry, Groups, Log, OnDamage,
@@ -41,16 +41,21 @@ const ENCRYPTED: u64 = 4;
 #[test]
 fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
     for (name, path) in list_fixtures("digests", &BUILDERS) {
-        let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
-        let sim = load(&path.join("data"));
-        assert_eq!(features(&sim) & DIGESTS, DIGESTS, "{name}");
-        assert_eq!(dump(&sim), expected, "{name}");
-        let script = if features(&sim) & GROUPS == 0 { "reader.py" } else { "groups.py" };
-        if features(&sim) & ENCRYPTED == 0
-            && let Some(read) = read_by_python(script, &path.join("data"))
-        {
-            assert_eq!(read, expected, "{name}");
-        }
+        check_fixture(&name, &path);
+    }
+}
+
+/// Checks what both readers find in a fixture that has digests.
+pub(super) fn check_fixture(name: &str, path: &Path) {
+    let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
+    let sim = load(&path.join("data"));
+    assert_eq!(features(&sim) & DIGESTS, DIGESTS, "{name}");
+    assert_eq!(dump(&sim), expected, "{name}");
+    let script = if features(&sim) & GROUPS == 0 { "reader.py" } else { "groups.py" };
+    if features(&sim) & ENCRYPTED == 0
+        && let Some(read) = read_by_python(script, &path.join("data"))
+    {
+        assert_eq!(read, expected, "{name}");
     }
 }
 
@@ -165,7 +170,7 @@ fn make_fixtures() {
     make_missing("digests", &BUILDERS, dump);
 }
 
-fn dump(sim: &SimFs) -> String {
+pub(super) fn dump(sim: &SimFs) -> String {
     let dump_with = if features(sim) & GROUPS == 0 { super::dump_with } else { groups::dump_with };
     dump_with(Arc::new(sim.kill_image()), options_for(features(sim)))
 }

@@ -179,6 +179,7 @@ fn segment(id: u64) -> Arc<Segment> {
         initial_synced_len: 0,
         recycled: false,
         has_sound_rows: false,
+        guards_end: false,
         has_digests: false,
         encoding: crate::envelope::Encoding::Plain,
         format: Format::SingleLog,

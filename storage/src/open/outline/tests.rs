@@ -104,7 +104,7 @@ fn row_2_data_before_the_sealed_length_was_durable() {
         ended(&read(&segment, Some(sealed_len)).expect("intact")),
         (sealed_len, None, Verdict::CleanEnd)
     );
-    segment.flip(bad + 8);
+    segment.tear(bad + 8);
     assert_eq!(ended(&open(&segment)).2, Verdict::Unproven, "without a successor it is unproven");
     let evidence = Evidence::SealedEnd(sealed_len);
     assert_eq!(refused(&segment, Some(sealed_len)), (bad, Reason::BatchHead, evidence));
@@ -229,7 +229,7 @@ fn row_5_anything_else_is_unproven_and_what_follows_proves_nothing() {
     segment.durable = 1;
     let last = segment.entry(4, 10);
     let end = segment.at;
-    segment.flip(torn + 8);
+    segment.tear(torn + 8);
     let outline = open(&segment);
     assert_eq!(ended(&outline), (torn, Some(Row::Otherwise), Verdict::Unproven));
     assert_eq!((outline.ending.header_count, outline.ending.dropped), (2, end - torn));
@@ -251,7 +251,7 @@ fn the_newest_hard_state_in_any_valid_header_wins() {
     vote(&mut segment, 1);
     let torn = segment.entry(1, 10);
     let (_, marker) = vote(&mut segment, 5);
-    segment.flip(torn + 8);
+    segment.tear(torn + 8);
     assert_eq!(open(&segment).hard_states.group0.term_and_vote, Some((5, Some(2))));
     segment.zero(marker, segment.at);
     assert_eq!(
@@ -286,7 +286,7 @@ fn a_corrupt_unproven_payload_ends_the_log_but_its_hard_state_is_kept() {
     let entries = vec![Entry::new(1, 3, "payload")];
     let torn = segment.batch(&[Op::Entries(entries.into()), Op::HardState(term(3))]);
     segment.marker();
-    segment.flip(torn + 40 + 16 + 40 + 16 + 32 + 1);
+    segment.tear(torn + 40 + 16 + 40 + 16 + 32 + 1);
     let outline = open(&segment);
     assert_eq!(ended(&outline), (torn, Some(Row::Otherwise), Verdict::Unproven));
     assert_eq!(outline.hard_states.group0.term_and_vote, Some((3, Some(2))));
@@ -329,7 +329,7 @@ fn a_malformed_batch_with_a_valid_checksum_is_rejected() {
 fn the_sealed_length_ends_before_the_page_of_the_first_unproven_byte() {
     let sealed_len_of = |segment: &TestSegment| {
         let outline = open(segment);
-        outline.batches.kept[outline.last_sealable(&segment.header, PAGE)].end
+        outline.batches.kept[outline.last_sealable_if(&segment.header, PAGE, |_| false)].end
     };
     // Only the initially synced part is proven: State, and its marker if that ends early enough.
     let mut segment = TestSegment::fresh();

@@ -540,7 +540,8 @@ fn a_gap_with_an_unproven_tail_counts_as_a_lost_tail() {
     log.sync().unwrap();
     let fs = fs.kill_image();
     drop(log);
-    corrupt_header(&fs, COUNT + 1);
+    let (name, at) = place(&fs, COUNT + 1);
+    fs.zero(Dir::Root, &name, at - 8..at + 8);
     assert!(matches!(examine(&fs.kill_image(), &SimFs::new(2)), Examined::Open(..)));
     corrupt_header(&fs, 14);
     let peer = open(&healthy(7));

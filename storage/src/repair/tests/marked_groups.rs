@@ -125,7 +125,7 @@ fn later_damage_to_the_last_preserved_batch_is_lost_synced_data() {
         fs.flip_bit(Dir::Root, &sealed, header + 20, 3);
         fs.remove_file(Dir::Root, &sealed.replace(".wal", ".idx"));
         if !is_later {
-            fs.flip_bit(Dir::Root, &newest, payload, 3);
+            fs.zero(Dir::Root, &newest, payload..payload + 4);
         }
         open(&fs).close().unwrap();
         if is_later {

@@ -102,6 +102,7 @@ impl TestSegment {
             initial_synced_len: 0,
             recycled: false,
             has_sound_rows: false,
+            guards_end: false,
             has_digests: true,
             encoding: crate::envelope::Encoding::Plain,
             format: if GROUPED.get() { Format::Groups } else { Format::SingleLog },
@@ -257,6 +258,11 @@ impl TestSegment {
     /// Flips one bit.
     pub(crate) fn flip(&mut self, offset: u64) {
         self.bytes[usize::try_from(offset).expect("small")] ^= 0x10;
+    }
+
+    /// Changes a byte as a torn write can: in more than one bit.
+    pub(crate) fn tear(&mut self, offset: u64) {
+        self.bytes[usize::try_from(offset).expect("small")] ^= 0x30;
     }
 
     /// Returns the payload offset of the batch that [`Self::entry`] wrote at `offset`.

@@ -46,7 +46,9 @@ fn churn(log: &mut Log) {
 
 #[test]
 fn snapshots_of_quiet_and_removed_groups_are_deleted_without_a_rotation() {
-    let (fs, groups) = create();
+    // The segment has room for all markers.
+    let (fs, options) = (SimFs::new(1), Options::new().segment_size(64 << 10).background(false));
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
     let mut logs = groups.add_all([1, 2]).unwrap();
     let segment = logs[0].incarnation();
     for index in 1..6 {

@@ -268,6 +268,7 @@ impl<'a> SegmentFactory<'a> {
             initial_synced_len: 0,
             recycled: false,
             has_sound_rows: false,
+            guards_end: false,
             has_digests: self.options.digests,
             format,
             encoding: self.codec.encoding(),

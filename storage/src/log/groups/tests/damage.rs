@@ -63,7 +63,8 @@ fn one_batch_acknowledges_the_losses_of_all_groups() {
     logs[1].append_commands(1, [vec![7; 2000]]).unwrap();
     let segment = logs[0].incarnation();
     drop((logs, groups));
-    // No marker proves the last batch durable.
+    // No marker proves the last batch durable, and two wrong bits look like a torn write.
+    flip(&fs, segment, "\u{7}\u{7}\u{7}");
     flip(&fs, segment, "\u{7}\u{7}\u{7}");
     let (fs, groups, report) = reopen(&fs);
     let flagged: Vec<_> = report.groups.iter().map(|group| (group.key, group.maybe_lost)).collect();
