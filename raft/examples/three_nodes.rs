@@ -110,13 +110,15 @@ fn start(dir: &Path, trace: Option<&Path>) -> Result<Vec<Node>, Box<dyn Error>> 
     }
     let mut nodes = Vec::new();
     for (id, listener) in listeners {
+        // The directory is new. A real node creates its log once, when an operator asks for that.
+        hardlog::Log::create(dir.join(id.to_string()), Options::new())?.close()?;
         let config = NodeConfig {
             id,
             cluster: 1,
             peers: peers.clone(),
             dir: dir.join(id.to_string()),
             raft: Config::production(),
-            log: Options::new().create_if_missing(true),
+            log: Options::new(),
             snapshot_every_bytes: 64 << 20,
             keep_behind: 10_000,
             listener: Some(listener),

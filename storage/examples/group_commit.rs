@@ -1,7 +1,7 @@
 //! Group commit: many threads each wait for their entry, and share writes and syncs.
 //!
 //! ```sh
-//! cargo run --release -p hardlog --example group_commit -- DIR
+//! cargo run --release -p hardlog --example group_commit -- DIR --init   # later runs omit --init
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
@@ -23,9 +23,12 @@ fn main() {
 }
 
 fn run() -> Result<()> {
-    let dir = std::env::args().nth(1).expect("usage: group_commit DIR");
-    // For demos only. A real node calls `create` on its first start and `open` afterwards.
-    let (log, _report) = Log::open(&dir, Options::new().create_if_missing(true))?;
+    let dir = std::env::args().nth(1).expect("usage: group_commit DIR [--init]");
+    // Create the log only on a node's first start. A missing log must otherwise be an error.
+    if std::env::args().any(|arg| arg == "--init") {
+        Log::create(&dir, Options::new())?.close()?;
+    }
+    let (log, _report) = Log::open(&dir, Options::new())?;
     let appender = log.appender();
     for threads in [1, 4, 16, 64] {
         let elapsed = write_from(threads, &appender)?;

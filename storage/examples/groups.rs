@@ -1,12 +1,12 @@
 //! Many Raft groups in one process, with one log each in a shared directory.
 //!
 //! ```sh
-//! cargo run -p hardlog --example groups -- DIR
+//! cargo run -p hardlog --example groups -- DIR --init   # later runs omit --init
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
 
-use hardlog::{Batch, Entry, Error, Groups, Options, Result, error::GroupError};
+use hardlog::{Batch, Entry, Groups, Options, Result};
 
 /// The application chooses the keys, such as region, shard or tenant ids.
 const LEFT: u64 = 7;
@@ -20,19 +20,18 @@ fn main() {
 }
 
 fn run() -> Result<()> {
-    let dir = std::env::args().nth(1).expect("usage: groups DIR");
+    let dir = std::env::args().nth(1).expect("usage: groups DIR [--init]");
+    // Create the directory and add a group only for a member that has never voted. A missing one
+    // must otherwise be an error.
+    if std::env::args().any(|arg| arg == "--init") {
+        let groups = Groups::create(&dir, Options::new())?;
+        groups.add_all([LEFT, RIGHT])?;
+        groups.close()?;
+    }
 
-    // All groups write to the same file, so one sync serves all of them. `create_if_missing` is for
-    // demos only. A real node calls `create` on its first start and `open` afterwards.
-    let (groups, _report) = Groups::open(&dir, Options::new().create_if_missing(true))?;
-
-    // This demo adds any group that is missing. A real node calls `add` only for a member that has
-    // never voted, and treats a missing group as an error.
-    let log = |key| match groups.get(key) {
-        Err(Error::Group { why: GroupError::Unknown, .. }) => groups.add(key),
-        log => log,
-    };
-    let (mut left, mut right) = (log(LEFT)?, log(RIGHT)?);
+    // All groups write to the same file, so one sync serves all of them.
+    let (groups, _report) = Groups::open(&dir, Options::new())?;
+    let (mut left, mut right) = (groups.get(LEFT)?, groups.get(RIGHT)?);
 
     // Each handle is an ordinary `Log`, with independent entries, votes and snapshots.
     left.append(&[Entry::new(left.next_log_index(), 1, "set a 1")])?;

@@ -1,7 +1,7 @@
 //! The storage of a small Raft node: term, vote and entries are durable before the node replies.
 //!
 //! ```sh
-//! cargo run -p hardlog --example persister -- DIR
+//! cargo run -p hardlog --example persister -- DIR --init   # later runs omit --init
 //! ```
 //!
 //! Each run reopens the log, votes for itself in the next term and saves two commands as a leader.
@@ -19,8 +19,7 @@ struct Persister {
 
 impl Persister {
     fn open(dir: &str) -> Result<Self> {
-        // For demos only. A real node calls `create` on its first start and `open` afterwards.
-        let (mut log, report) = Log::open(dir, Options::new().create_if_missing(true))?;
+        let (mut log, report) = Log::open(dir, Options::new())?;
         println!("{report}");
         match log.data_loss() {
             None => {}
@@ -62,7 +61,11 @@ fn main() {
 }
 
 fn run() -> Result<()> {
-    let dir = std::env::args().nth(1).expect("usage: persister DIR");
+    let dir = std::env::args().nth(1).expect("usage: persister DIR [--init]");
+    // Create the log only on a node's first start. A missing log must otherwise be an error.
+    if std::env::args().any(|arg| arg == "--init") {
+        Log::create(&dir, Options::new())?.close()?;
+    }
     let mut node = Persister::open(&dir)?;
     for entry in node.log.entries(node.log.first_log_index()..node.log.next_log_index(), u64::MAX) {
         let entry = entry?;

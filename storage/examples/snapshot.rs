@@ -1,7 +1,7 @@
 //! Takes a snapshot, trims the log, and restores the state at the next start.
 //!
 //! ```sh
-//! cargo run -p hardlog --example snapshot -- DIR
+//! cargo run -p hardlog --example snapshot -- DIR --init   # later runs omit --init
 //! ```
 //!
 //! The state is the sum of all payload lengths. Each run continues from the previous one.
@@ -64,9 +64,12 @@ fn main() {
 }
 
 fn run() -> Result<()> {
-    let dir = std::env::args().nth(1).expect("usage: snapshot DIR");
-    // For demos only. A real node calls `create` on its first start and `open` afterwards.
-    let (mut log, _report) = Log::open(&dir, Options::new().create_if_missing(true))?;
+    let dir = std::env::args().nth(1).expect("usage: snapshot DIR [--init]");
+    // Create the log only on a node's first start. A missing log must otherwise be an error.
+    if std::env::args().any(|arg| arg == "--init") {
+        Log::create(&dir, Options::new())?.close()?;
+    }
+    let (mut log, _report) = Log::open(&dir, Options::new())?;
     let mut sum = Sum::restore(&log)?;
     println!("restored: {sum:?}");
 

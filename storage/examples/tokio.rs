@@ -4,7 +4,7 @@
 //! blocking pool. Waiting for the sync needs no thread, and concurrent tasks share one.
 //!
 //! ```sh
-//! cargo run -p hardlog --example tokio -- DIR
+//! cargo run -p hardlog --example tokio -- DIR --init   # later runs omit --init
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
@@ -43,9 +43,14 @@ async fn main() {
 }
 
 async fn run() -> Result<()> {
-    let dir = std::env::args().nth(1).expect("usage: tokio DIR");
-    // For demos only. A real node calls `create` on its first start and `open` afterwards.
-    let open = move || Log::open(&dir, Options::new().create_if_missing(true));
+    let dir = std::env::args().nth(1).expect("usage: tokio DIR [--init]");
+    let open = move || {
+        // Create the log only on a node's first start. A missing log must otherwise be an error.
+        if std::env::args().any(|arg| arg == "--init") {
+            Log::create(&dir, Options::new())?.close()?;
+        }
+        Log::open(&dir, Options::new())
+    };
     let (log, report) = spawn_blocking(open).await.expect("opening did not panic")?;
     println!("{report}");
 
