@@ -33,9 +33,17 @@ impl fmt::Display for Replace<'_> {
             )?,
             None => writeln!(
                 f,
-                "node {id} may have lost a vote because its log was damaged, so it no longer \
-                 participates in Raft{rest}."
+                "node {id} may have lost a vote because its log was damaged or comes from a backup, \
+                 so it no longer participates in Raft{rest}."
             )?,
+        }
+        let rescue = format!("{program} rescue --dir {}", shell::path(&self.settings.dir));
+        if peers.len() == 1 && !self.serves_repairs {
+            return write!(
+                f,
+                "If its cluster has other voters, replace it with a new node. Otherwise run:\n  \
+                 {rescue}"
+            );
         }
         writeln!(
             f,

@@ -66,14 +66,17 @@ impl Boot {
     /// the log still holds all entries after it. `first` is used only at the node's first start.
     ///
     /// # Errors
-    /// Among others, `VoteInDoubt` if the log may have lost a vote and there are other voters.
+    /// Among others, `VoteInDoubt` if the log may have lost a vote.
     pub(crate) fn load<S: StateMachine>(
         machine: &mut S,
         log: &mut Log,
         id: NodeId,
         first: &Membership,
     ) -> Result<Self, Error> {
-        let configured = first;
+        // Even a sole voter may have lost the entries that added others.
+        if restriction::is_vote_lost(log) {
+            return Err(Error::VoteInDoubt);
+        }
         let first = Configuration { index: 0, membership: first_membership(log, first)? };
         let mut configuration = first.clone();
         let mut applied = 0;
@@ -101,31 +104,12 @@ impl Boot {
             identity_entry: found.identity_entry,
             initial_membership: first.membership,
         };
-        boot.check_vote(id, &found, configured)?;
         boot.check_state_machine(log, id)?;
         if found.is_stale() || is_repaired(log) {
             boot.rewrite_slots(log)?;
         }
         skip::skip_lost_indexes(&mut boot, machine, log, id)?;
         Ok(boot)
-    }
-
-    /// Fails if the log may have lost a vote, unless everything shows that this node is the only
-    /// voter. The damage may have removed the entries that added the `configured` peers.
-    fn check_vote(&self, id: NodeId, found: &Found, configured: &Membership) -> Result<(), Error> {
-        if self.restriction.is_none_or(|known| known.reason != VotingRestriction::LostVote) {
-            return Ok(());
-        }
-        let is_explained = |peer: &NodeId| {
-            let is_member = self.configurations.iter().any(|c| c.membership.contains(*peer));
-            is_member || self.past_members.contains(peer)
-        };
-        let mut known = self.configurations.iter().chain(found.lost());
-        let is_alone = known.all(|c| c.membership.is_sole_voter(id));
-        match is_alone && configured.members().keys().all(is_explained) {
-            true => Ok(()),
-            false => Err(Error::VoteInDoubt),
-        }
     }
 
     /// Fails if the state machine includes entries after the log, and no leader will supply them.

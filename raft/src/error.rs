@@ -75,11 +75,12 @@ pub enum Error {
         /// The peer.
         peer: NodeId,
     },
-    /// Damage has destroyed data that may have held this node's vote. The node could vote
-    /// twice in one term, so it must be replaced.
+    /// The log comes from a backup, or damage has destroyed data that may have held this node's
+    /// vote. The node could vote twice in one term, so it must be replaced or rescued.
     #[error(
-        "the log may have lost a vote, because it was truncated or damaged; join under a new id, \
-         with an empty directory, or use `rescue::Rescue` if no majority of the nodes is left"
+        "the log may have lost a vote, because it was truncated or damaged, or comes from a backup; \
+         join under a new id, with an empty directory, or use `rescue::Rescue` if this is the only \
+         node or no majority of the nodes is left"
     )]
     VoteInDoubt,
     /// The log lost data that only another leader could restore, but this node is the only voter.

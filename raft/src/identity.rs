@@ -77,6 +77,9 @@ pub(crate) fn mark_other_founders(log: &mut Log, peer: NodeId) {
 }
 
 fn save_rejection(log: &mut Log, value: &[u8]) {
+    if crate::restriction::is_vote_lost(log) {
+        return; // The node never participates again anyway.
+    }
     let saved = log.save_meta(slots::DISOWNED_SLOT, Class::Promise, value);
     // DURABILITY: the process may exit now, and must not rejoin through other peers on restart.
     if let Err(error) = saved.and_then(|_| log.sync()) {

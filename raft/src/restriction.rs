@@ -36,7 +36,7 @@ pub enum VotingRestriction {
         /// The node's term at the time of the loss.
         term: Term,
     },
-    /// The node may have lost a vote. Unless it is the sole voter, it never participates again.
+    /// The node may have lost a vote. It never participates again, unless it is rescued.
     LostVote,
 }
 
@@ -70,10 +70,8 @@ impl Restriction {
     /// The restriction that the log records or reports, if any.
     pub(crate) fn of(log: &Log) -> Option<Self> {
         let maybe_lost = log.maybe_lost().into_iter().chain(stored_index(log)).min();
-        // The damage may also have destroyed the slots by which the engine recognizes a node's log.
-        let is_vote_lost = log.data_loss() == Some(DataLoss::Vote);
         let reason = stored_reason(|slot| log.meta(slot))
-            .max(is_vote_lost.then_some(VotingRestriction::LostVote))
+            .max(is_vote_lost(log).then_some(VotingRestriction::LostVote))
             .or(maybe_lost.map(|_| VotingRestriction::MaybeLost))?;
         Some(Self { reason, maybe_lost })
     }
@@ -102,6 +100,13 @@ impl Restriction {
     }
 }
 
+/// Whether the log may have lost a vote. It then refuses changes of its promise slots.
+pub(crate) fn is_vote_lost(log: &Log) -> bool {
+    // The damage may also have destroyed the slots by which the engine recognizes a node's log.
+    log.data_loss() == Some(DataLoss::Vote)
+        || stored_reason(|slot| log.meta(slot)) == Some(VotingRestriction::LostVote)
+}
+
 /// The term in which the log lost its tail, unless the node has caught up since.
 #[cfg(any(test, feature = "sim"))]
 pub(crate) fn tail_lost_term(log: &Log) -> Option<Term> {
@@ -111,7 +116,9 @@ pub(crate) fn tail_lost_term(log: &Log) -> Option<Term> {
 /// Restricts a node that is not running, durably. A greater reason stays.
 pub(crate) fn record(log: &mut Log, reason: VotingRestriction) -> Result<(), Error> {
     let mut batch = Batch::new();
-    Restriction::at_least(log, reason).store(&mut batch, log);
+    if !is_vote_lost(log) {
+        Restriction::at_least(log, reason).store(&mut batch, log);
+    }
     if !batch.is_empty() {
         log.write(&batch)?;
     }

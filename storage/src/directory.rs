@@ -322,3 +322,13 @@ pub(crate) fn list(fs: &dyn Fs, dir: Dir) -> Result<Vec<DirEntry>> {
         other => other.map_err(|e| Error::io("list", fs.dir_path(dir), e)),
     }
 }
+
+/// Returns whether the directory has the marker of a backup, without listing `tmp/`.
+pub(crate) fn is_backup_copy(fs: &dyn Fs) -> Result<bool> {
+    use std::io::ErrorKind::{NotADirectory, NotFound};
+    match fs.open(Dir::Tmp, BACKUP_MARKER, crate::fs::Access::Read) {
+        Ok(_) => Ok(true),
+        Err(e) if matches!(e.kind(), NotFound | NotADirectory) => Ok(false),
+        Err(e) => Err(Error::io("look for", fs.file_path(Dir::Tmp, BACKUP_MARKER), e)),
+    }
+}

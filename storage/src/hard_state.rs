@@ -34,6 +34,9 @@ pub enum HardStateError {
     CommitRegressed,
     /// The commit index would be after the last entry.
     CommitBeyondEnd,
+    /// The log [may have lost a vote](crate::DataLoss::Vote), so a new vote or a change of a
+    /// [`Promise`](crate::Class::Promise) slot could contradict it.
+    VoteMaybeLost,
 }
 
 impl HardStateError {
@@ -43,6 +46,11 @@ impl HardStateError {
             Self::VoteChanged => "a different vote is already stored for this term",
             Self::CommitRegressed => "the commit index is lower than the stored one",
             Self::CommitBeyondEnd => "the commit index is after the last entry",
+            Self::VoteMaybeLost => {
+                "the log may have lost a vote, because it was damaged or comes from a backup; \
+                 replace this node with one that has a new id, or, only if the log has no replica, \
+                 call acknowledge_loss or run `wal-tool acknowledge-loss`"
+            }
         }
     }
 }

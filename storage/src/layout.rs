@@ -35,9 +35,9 @@ pub(crate) const BALLAST: [&str; 3] = ["spare-ballast-1", "spare-ballast-2", "sp
 /// A short-lived file in `tmp/`: the replacement of a ballast file, or a probe for free space.
 pub(crate) const BALLAST_SCRATCH: &str = "spare-ballast-new";
 
-/// An empty file in `tmp/` of a backup or a restored log. The first open deletes it, like any
-/// temporary file, so it shows that no node has run on the copy.
-pub(crate) const BACKUP_MARKER: &str = "backup-copy";
+/// An empty file in `tmp/` of a backup or a restored log. The first open records a lost vote,
+/// and then deletes it.
+pub const BACKUP_MARKER: &str = "backup-copy";
 
 /// The origin of a file that waits in `tmp/` to become a segment (see `stream::file_pool`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

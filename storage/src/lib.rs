@@ -165,7 +165,7 @@
 //! |---|---|---|
 //! | [`DataLoss::UnprovenTail`] | The open dropped a torn write, as is common after a power cut. A faulty disk can damage an acknowledged write in the same way | If you trust the disk, call [`Log::acknowledge_loss`] at once, as `start` does above. Otherwise proceed as in the next row |
 //! | [`DataLoss::SyncedData`] | A repair or a truncation dropped synced data | Follow the leader, but neither vote nor campaign until the log durably holds all of that leader's entries. Then call [`Log::acknowledge_loss`] |
-//! | [`DataLoss::Vote`] | Damage may have destroyed a vote, for example because an interrupted copy cut the newest file short | Never vote again under this identity; join the cluster as a new member |
+//! | [`DataLoss::Vote`] | The log comes from a backup, or damage may have destroyed a vote, for example because an interrupted copy cut the newest file short | New votes fail. Join the cluster as a new member |
 //! | [`read_only`](RecoveryReport::read_only) | No new file could be created | Alert the operator to free space or fix the disk; the next write retries |
 //! | [`Error::Corrupt`] | Durable data is damaged. Nothing was changed | Do not start with an empty log. Run `wal-tool verify DIR`, which names the next step, or repair the log from its peers |
 //!

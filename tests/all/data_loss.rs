@@ -45,7 +45,7 @@ impl Directory {
         let bytes = fs.read_file(Dir::Root, &name).unwrap();
         let offset = find_all(&bytes, LAST_PAYLOAD.as_bytes()).next().unwrap() as u64;
         match loss {
-            DataLoss::UnprovenTail => fs.flip_bit(Dir::Root, &name, offset, 0),
+            DataLoss::UnprovenTail => fs.zero(Dir::Root, &name, offset..offset + 8),
             DataLoss::Vote => fs.truncate_file(Dir::Root, &name, offset + 3),
             _ => directory.truncate_after(10),
         }
@@ -115,10 +115,9 @@ fn a_backup_and_a_recovered_log_keep_the_loss() {
         RepairOptions::default().for_group(key).recover(&fs, &to, &options).unwrap();
         let copy = SimFs::new(2);
         backup::backup(&fs, &copy, &mut |_| {}).unwrap();
-        for (fs, key) in [(recovered, None), (copy, key)] {
-            let options = options.clone();
-            assert_eq!(Directory { fs, options, key }.session(|_| {}), Some(loss));
-        }
+        let report = inspect::verify(&copy, VerifyOptions::new().group(key), &mut |_| {}).unwrap();
+        assert_eq!(report.summary.data_loss(), Some(loss));
+        assert_eq!(Directory { fs: recovered, options, key: None }.session(|_| {}), Some(loss));
     });
 }
 

@@ -110,7 +110,8 @@ fn a_backup_is_made_and_restored_without_the_key_and_opens_only_with_it() {
         let (_, restored) = backed_up_and_restored(&sample.fs());
         let keyless = Log::open_on(shared(&restored), options());
         assert!(matches!(keyless, Err(Error::Key { .. })), "{mode}: {keyless:?}");
-        let (log, _) = Log::open_on(shared(&restored), sample.options()).unwrap();
+        let (mut log, _) = Log::open_on(shared(&restored), sample.options()).unwrap();
+        log.acknowledge_loss().unwrap();
         assert_eq!(&View::of(&log).unwrap(), sample.undamaged_view(), "{mode}");
         log.snapshots().verify(log.snapshot_mark().unwrap().id).unwrap();
     }

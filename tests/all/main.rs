@@ -20,6 +20,7 @@
 //! | `interrupted_copies` | An interrupted backup or recovery never opens as a shorter log |
 //! | `io_faults` | A log and groups survive a fault at any file system call, and a log a full disk |
 //! | `last_writes` | A cut, a flipped bit or a lost page at the end of the log is not taken for a torn write |
+//! | `lost_votes` | A truncated or restored log gives no vote until its loss is acknowledged |
 //! | `lost_writes` | A batch that fails only its digest is reported, and never copied |
 //! | `model` | The format model loses no data, and needs each of its rules |
 //! | `persister` | The persister of the API reference runs a cluster through power cuts |
@@ -69,6 +70,8 @@ mod interrupted_copies;
 mod io_faults;
 #[cfg(test)]
 mod last_writes;
+#[cfg(test)]
+mod lost_votes;
 #[cfg(test)]
 mod lost_writes;
 #[cfg(test)]

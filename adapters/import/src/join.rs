@@ -19,7 +19,7 @@ use std::{
 };
 
 use hardlog::{
-    Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::disk::DiskFs,
+    Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::{Dir, Fs, disk::DiskFs}, layout::BACKUP_MARKER,
 };
 use hardlog_adapter_core::loss::Loss;
 use hardlog_raft_engine::convert::source::lock;
@@ -116,8 +116,8 @@ fn reason_to_skip(log: &Log, report: &RecoveryReport) -> Option<String> {
                 .to_owned(),
         ),
         Some(_) => Some(
-            "the log was damaged and may have lost a vote; if it is a copy, copy it again, and \
-             otherwise replace the node with a new member"
+            "the log was damaged or restored, and may have lost a vote; if it is a truncated copy, \
+             copy it again, and otherwise replace the node with a new member"
                 .to_owned(),
         ),
         // The plain store starts on such a log, but a `Node` needs the record.
@@ -154,7 +154,11 @@ fn open_copy(
     options: &ImportOptions,
 ) -> Result<(Log, RecoveryReport)> {
     let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
-    backup(&DiskFs::new(dir), &DiskFs::new(copy), &mut |_| {}).map_err(group_error)?;
+    let to = DiskFs::new(copy);
+    if !backup(&DiskFs::new(dir), &to, &mut |_| {}).map_err(group_error)?.report.is_backup_copy {
+        // The log is idle, so this copy lacks none of its votes.
+        to.unlink(Dir::Tmp, BACKUP_MARKER).map_err(|e| io_error(copy, e))?;
+    }
     // Only an encrypted log accepts keys, and only such a log fails without them.
     let opened = match Log::open(copy, Options::new()) {
         Err(hardlog::Error::Key { .. }) if options.key.is_none() && !options.plaintext => {

@@ -43,8 +43,8 @@ pub enum Error {
     /// The log may have lost a vote in a truncation or a repair, so
     /// the node could vote twice in one term.
     #[error(
-        "cannot start the node: its log was damaged and may have lost a vote; remove this member \
-         from its Raft group, and add a new one with a new id and an empty log, or call \
+        "cannot start the node: its log was damaged or restored, and may have lost a vote; remove \
+         this member from its Raft group, and add one with a new id and an empty log, or call \
          accept_lost_vote if the group has no other member, not even a learner"
     )]
     VoteLost,

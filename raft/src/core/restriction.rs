@@ -3,8 +3,10 @@
 //! | reason | votes | campaigns |
 //! |---|---|---|
 //! | `MaybeLost` | by the rule in `maybe_lost` | by the same rule |
-//! | `Abstain`, `LostVote` | never | only as the sole voter, unless it has seen a later leader |
+//! | `Abstain` | never | only as the sole voter, unless it has seen a later leader |
 //! | `LostTail` | by that rule, and only for a log that ends in a later term than the loss | never |
+//!
+//! A node with `LostVote` does not start.
 //!
 //! The voters that elected the leader of a later term had either lost nothing or followed these
 //! rules, so a log that ends in such a term has every committed entry. A node with a lost tail does

@@ -122,8 +122,8 @@ impl Startup {
         dir: &Path,
     ) -> Result<Boot, Error> {
         identity::check(|slot| log.meta(slot), self.id, self.cluster)?;
-        boot::forget_peers_before_joining(log)?;
         let boot = Boot::load(machine, log, self.id, first)?;
+        boot::forget_peers_before_joining(log)?;
         boot.check_faulty_entries(log, self.id, dir)?;
         Ok(boot)
     }

@@ -120,7 +120,8 @@ impl std::fmt::Debug for BaseBackup<'_> {
 /// `progress` after each file.
 ///
 /// This or another process may be writing to the log. The copy holds everything that was synced
-/// before the call. Check [`Backup::report`]: a damaged log is copied too.
+/// before the call. Check [`Backup::report`]: a damaged log is copied too. The copy lacks all later
+/// votes, so its first open records [`DataLoss::Vote`](crate::DataLoss::Vote).
 ///
 /// # Errors
 /// `Exists` if `to` is not empty; `NotALog`; `Full`. `Io` if a call fails, if `to` lies inside
@@ -177,7 +178,6 @@ pub fn backup_since(
                     linkable = None;
                     explain_damage(&copy, pin_error)
                 } else if let Some(report) = accept(from, source, &copy, has_garbage, shared)? {
-                    mark_as_copy(to)?;
                     return Ok(Backup { files, shared, report });
                 } else {
                     linkable = None;
@@ -223,7 +223,8 @@ fn accept(
 /// after each file.
 ///
 /// If the backup is unchanged, [`Backup::files`] holds the same files as when it was made, though
-/// in another order. [`Backup::report`] describes the restored log.
+/// in another order. [`Backup::report`] describes the restored log, whose first open records
+/// [`DataLoss::Vote`](crate::DataLoss::Vote).
 ///
 /// # Errors
 /// `Exists` if `to` is not empty; `NotALog`; `Full`; `Io`. Files may remain in `to` after an error.
@@ -243,16 +244,16 @@ pub fn restore(
         }
         Ok(())
     })?;
-    mark_as_copy(to)?;
     Ok(Backup { files, shared: 0, report: verify(to, VerifyOptions::new(), &mut |_| {})? })
 }
 
-/// Records that `fs` comes from a backup, so that no verification advises starting a node on it.
+/// Records that `fs` comes from a backup, so that its first open records a lost vote. Call this
+/// before the first segment is copied.
 pub(crate) fn mark_as_copy(fs: &dyn Fs) -> Result<()> {
     let wrap = |e| Error::io("create", fs.file_path(Dir::Tmp, BACKUP_MARKER), e);
     match fs.create(Dir::Tmp, BACKUP_MARKER) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(wrap(e)),
-        // DURABILITY: the warning must last as long as the copy. The file is empty.
+        // DURABILITY: no crash may leave the copy without its marker. The file is empty.
         _ => fs.sync_dir(Dir::Tmp).map_err(wrap),
     }
 }
@@ -264,7 +265,8 @@ fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
         return Err(Error::io("back up to", to.root(), why));
     }
     check_target_is_empty(to)?;
-    to.make_dirs().map_err(|e| Error::io("make", to.root(), e))
+    to.make_dirs().map_err(|e| Error::io("make", to.root(), e))?;
+    mark_as_copy(to)
 }
 
 /// [Pins](Fs::pin) a log, and retries while the writer probes for pins. For wal-tool.

@@ -141,8 +141,9 @@ fn a_backup_of_an_open_log_never_looks_truncated() {
         from.zero(Dir::Root, &segment_name(1), marker..marker + 4096);
         let copied = backup(&from, &to, &mut |_| {}).unwrap();
         distances.push(4096 - copied.report.segments[0].end % 4096);
-        let (log, report) = Log::open_on(Arc::new(to), options).unwrap();
+        let report = verify(&to, VerifyOptions::new(), &mut |_| {}).unwrap();
         assert!(!report.vote_maybe_lost(), "{report}");
+        let (log, _) = Log::open_on(Arc::new(to), options).unwrap();
         assert_eq!((log.last_log_index(), log.hard_state().term), (Some(2), 2));
     }
     assert!(distances.contains(&8) && distances.contains(&40), "{distances:?}");

@@ -136,6 +136,9 @@ impl Effect {
     fn plan(&mut self, before: &Version, ops: &[Op<'_>]) -> Result<SpaceClass> {
         plan_ops(before, ops, self)?;
         self.changes_hard_state = !self.after.has_same_hard_state(&before.state);
+        if self.changes_hard_state {
+            rules::check_promises(&before.state, &self.after)?;
+        }
         let has_payload = |op: &Op<'_>| {
             matches!(
                 op,

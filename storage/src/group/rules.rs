@@ -17,6 +17,7 @@ use crate::{
     entry::{EntryId, INDEX_MAX, Index, Term},
     error::{Error, InvalidBatch, Result},
     group::{Effect, Version, index::EntryIndex},
+    hard_state::{HardStateError, data_loss::DataLoss},
 };
 
 /// Where changes come from.
@@ -58,6 +59,19 @@ pub(super) fn plan_ops(before: &Version, ops: &[Op<'_>], effect: &mut Effect) ->
             Ok(())
         },
     )
+}
+
+/// Checks that a log which may have lost a vote gives no new vote and changes no promise slot. It
+/// may still follow a leader into a later term.
+pub(super) fn check_promises(before: &LogState, after: &LogState) -> Result<()> {
+    let votes =
+        || after.hard_state.vote.is_some() && !after.hard_state.same_promise(&before.hard_state);
+    if after.loss == Some(DataLoss::Vote)
+        && (votes() || !after.promise_slots().eq(before.promise_slots()))
+    {
+        return Err(Error::HardState(HardStateError::VoteMaybeLost));
+    }
+    Ok(())
 }
 
 struct Planner<'a> {

@@ -14,7 +14,9 @@ pub enum DataLoss {
     UnprovenTail,
     /// Synced data was destroyed or dropped, and no replica has made up for it. The vote is intact.
     SyncedData,
-    /// A synced term or vote may be lost, so the node could vote twice in one term.
+    /// A synced term or vote may be lost, so the node could vote twice in one term. The log was
+    /// damaged, truncated or restored from a backup. It refuses new votes and changes of `Promise`
+    /// slots until the loss is acknowledged.
     Vote,
 }
 

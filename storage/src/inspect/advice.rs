@@ -57,7 +57,7 @@ pub enum OnlyCopyStep {
     Repair(Option<u64>),
     /// Acknowledge the losses of [`VerifyReport::logs_with_loss`].
     Acknowledge,
-    /// The log is that of `hardlog-raft`. A sole voter starts as it is, and another needs a rescue.
+    /// The log is that of `hardlog-raft`. It needs a rescue, unless it is a sole voter and has its vote.
     Rescue,
 }
 
@@ -84,12 +84,15 @@ impl VerifyReport {
         }
     }
 
-    /// Returns the key and the state of each log that has lost more than an unproven tail.
+    /// Returns the key and the state of each log that has lost more than an unproven tail. In a
+    /// backup copy, all have.
     #[doc(hidden)]
     pub fn logs_with_loss(&self) -> impl Iterator<Item = (Option<u64>, &Summary)> {
         let groups = self.groups.iter().map(|group| (group.key, &group.log));
         let logs = groups.chain(self.groups.is_empty().then_some((None, &self.summary)));
-        logs.filter(|(_, log)| log.data_loss() > Some(DataLoss::UnprovenTail))
+        logs.filter(|(_, log)| {
+            self.is_backup_copy || log.data_loss() > Some(DataLoss::UnprovenTail)
+        })
     }
 
     /// Returns the snapshots past the end of a log that has lost its end. A repair continues from

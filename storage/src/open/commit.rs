@@ -103,6 +103,9 @@ pub(super) fn commit(
     }
     committer.start_active_segment(found.replaces_tail)?;
     report.read_only = wal.health.halted();
+    if report.is_restored {
+        remove_backup_marker(&*wal.fs, report.read_only.as_deref())?;
+    }
     committer.remove_leftovers();
     report.removed.extend(unmarked_snapshots::remove_surplus(&wal, &inventory));
     if report.read_only.is_none() {
@@ -120,6 +123,19 @@ pub(super) fn commit(
     }
     complete_report(&wal, &logs, &mut report);
     Ok((wal, report))
+}
+
+/// Removes the marker of a restored log, whose new segment records the loss unless it is
+/// `read_only`. A marker that stayed would record the loss again after its acknowledgement.
+fn remove_backup_marker(fs: &dyn Fs, read_only: Option<&str>) -> Result<()> {
+    if let Some(why) = read_only {
+        let why = std::io::Error::other(format!("{why}; remove that cause, and open it again"));
+        return Err(Error::io("record the loss of later votes in the backup", fs.root(), why));
+    }
+    let failed = |e| Error::io("remove", fs.file_path(Dir::Tmp, BACKUP_MARKER), e);
+    fs.unlink(Dir::Tmp, BACKUP_MARKER).map_err(failed)?;
+    // DURABILITY: the removal, before the application can acknowledge the loss.
+    fs.sync_dir(Dir::Tmp).map_err(failed)
 }
 
 /// Adds the state of the groups and of the new segment to `report`.
@@ -209,9 +225,7 @@ impl<'a> Committer<'a> {
             if is_preallocated {
                 preallocated.push(name.to_owned());
             }
-            let is_kept_marker =
-                name == BACKUP_MARKER && self.wal.options.open_arguments.keeps_backup_marker;
-            is_ballast || is_preallocated || is_kept_marker
+            is_ballast || is_preallocated || name == BACKUP_MARKER
         };
         self.removed.extend(clean_tmp(&*self.wal.fs, keep)?);
         self.removed.extend(self.wal.snapshots.remove_unfinished());

@@ -41,7 +41,7 @@ use crate::{
         groups::{GroupNumber, corruption::CorruptGroups},
         vectored::CachedBytes,
     },
-    directory::{Inventory, is_log, lock, occupied},
+    directory::{Inventory, is_backup_copy, is_log, lock, occupied},
     entry::LogId,
     envelope::Codec,
     error::{Error, Evidence, Reason, Result},
@@ -170,7 +170,9 @@ pub(crate) fn open_locked(
     if report.rotated_from.is_some() {
         keys::warn_if_weak(&wal.options);
     }
-    if report.vote_maybe_lost() {
+    if report.is_restored {
+        tracing::warn!("the log comes from a backup, and lacks all later votes and entries");
+    } else if report.vote_maybe_lost() {
         tracing::error!("the newest segment was truncated externally; a vote may be lost");
     }
     metrics::recovered(report.took, report.dropped_bytes);
@@ -323,13 +325,19 @@ struct TailPlan {
 }
 
 impl TailPlan {
-    fn of(fs: &dyn Fs, found: &SegmentFile, outline: &SegmentOutline, options: &Options) -> Self {
+    fn of(
+        fs: &dyn Fs,
+        found: &SegmentFile,
+        outline: &SegmentOutline,
+        options: &Options,
+        is_restored: bool,
+    ) -> Self {
         let header = &found.header;
         let is_small = outline.condition == Condition::Intact
             && outline.batches.totals.len <= replace_max(options)
             && !(header.confines_damage() && outline.may_record_repair(header.initial_synced_len));
         let sealable = outline.last_sealable(found, fs.block());
-        let seals_all = must_seal_all(outline, sealable);
+        let seals_all = must_seal_all(outline, sealable, is_restored);
         let proven = if seals_all { outline.batches.len() - 1 } else { sealable };
         let is_loaded = !seals_all && (is_small || may_be_standby(fs, outline, found.len));
         Self { is_small, seals_all, proven, is_loaded }
@@ -347,8 +355,9 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     if outline.condition == Condition::LostChanges {
         outline.mark_corrupt(header.id, losses_in(fs, &found, None)?);
     }
+    let is_restored = !options.open_arguments.keeps_backup_marker && is_backup_copy(fs)?;
     let TailPlan { is_small, seals_all, proven, is_loaded } =
-        TailPlan::of(fs, &found, &outline, options);
+        TailPlan::of(fs, &found, &outline, options, is_restored);
     let early = early.filter(|_| !is_loaded);
     let is_unread = early.is_none();
     let (chain, mut newest) =
@@ -362,15 +371,17 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         return Err(Error::corrupt(segment_path(fs, id), 0, Reason::ForeignLog, Evidence::Chain));
     }
     let replaces_tail = is_small
+        && !seals_all
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
     let base_pos = if is_loaded { 0 } else { proven };
     let proven_end = outline.batches.kept[proven - outline.batches.released_count].end;
     let tail = Tail::new(if is_small { 0 } else { proven_end }, fs.block());
     let (base, tail) = replay_all(&mut newest, &outline, (&found, is_unread), (base_pos, tail))?;
-    apply_ending(&mut newest, &outline, &codec)?;
+    apply_ending(&mut newest, &outline, &codec, is_restored)?;
     newest.inherit_losses(&options.open_arguments.inherited_losses);
     let mut report = report_of(&chain.segments, &outline, &newest, &inventory);
+    report.is_restored = is_restored;
     damage.mark_corrupt(&mut newest, &chain, outline.ending.valid_end)?;
     damage.report_harmless(&mut report);
     // A corrupt payload in one group must not block the others.
@@ -424,13 +435,20 @@ fn write_offsets(
 }
 
 /// Applies the newest hard states, and records what the end of the newest segment may have lost.
-fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Codec) -> Result<()> {
+/// A log that `is_restored` from a backup lacks all later writes, like a truncated one.
+fn apply_ending(
+    newest: &mut ReplayState,
+    outline: &SegmentOutline,
+    codec: &Codec,
+    is_restored: bool,
+) -> Result<()> {
     let SegmentOutline { ending, hard_states, .. } = outline;
     newest.apply_hard_states(hard_states, ending.valid_end)?;
     let log_id = newest.segment.header.log_id;
     for (&number, group) in &mut newest.groups {
         let Version { state, seq, .. } = &mut group.version;
-        let Some(loss) = tail_loss(ending, hard_states, number, *seq) else { continue };
+        let loss = tail_loss(ending, hard_states, number, *seq);
+        let Some(loss) = loss.max(is_restored.then_some(DataLoss::Vote)) else { continue };
         state.mark_tail_lost();
         if loss == DataLoss::Vote {
             // The successor's State stores this mark. The application therefore learns that the
@@ -444,11 +462,11 @@ fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Code
 /// Returns whether the successor must follow the end of valid data, and not the record at position
 /// `sealable`. State holds an `Ordered` slot as of the sealed length. It would therefore lack a
 /// value that [`apply_ending`] sets, or one that is corrupt there and only replaced later.
-fn must_seal_all(outline: &SegmentOutline, sealable: usize) -> bool {
+fn must_seal_all(outline: &SegmentOutline, sealable: usize, is_restored: bool) -> bool {
     if outline.last_replacement > sealable {
         return true;
     }
-    outline.ending.length == LengthVerdict::Truncated
+    (is_restored || outline.ending.length == LengthVerdict::Truncated)
         && (outline.rows.values().any(|row| row.state.ordered_loss_slot().is_some())
             || outline.batches.totals.sets_ordered_loss_slot)
 }

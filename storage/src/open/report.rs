@@ -116,6 +116,8 @@ pub struct RecoveryReport {
     /// The previous master key, if this open has replaced it with `key_id`.
     pub rotated_from: Option<KeyId>,
     pub(crate) length: LengthVerdict,
+    /// Whether this is the application's first open of a backup or of a log restored from one.
+    pub(crate) is_restored: bool,
     /// The offset of an unreadable sector among the dropped bytes.
     pub(crate) unreadable: Option<u64>,
     /// The key of each log that has lost more than an unproven tail, and that loss.
@@ -123,15 +125,15 @@ pub struct RecoveryReport {
 }
 
 impl RecoveryReport {
-    /// Returns whether the newest segment was truncated in a way that no crash explains, for
+    /// Returns whether the directory comes from a backup, or its newest segment was truncated, for
     /// example by an interrupted copy. Every group may then have forgotten a synced term or vote,
     /// and must not vote again under its old identity.
     ///
-    /// Only the open that finds the truncated file reports this here.
-    /// [`Log::data_loss`](crate::Log::data_loss) keeps the record.
+    /// Only the first open reports this here. [`Log::data_loss`](crate::Log::data_loss) keeps the
+    /// record.
     #[must_use]
     pub fn vote_maybe_lost(&self) -> bool {
-        self.length == LengthVerdict::Truncated
+        self.is_restored || self.length == LengthVerdict::Truncated
     }
 
     /// Returns whether the log ended cleanly, has no known loss or corruption, and is writable.
@@ -164,7 +166,7 @@ impl RecoveryReport {
             let end = offset.saturating_add(self.dropped_bytes);
             match verdict {
                 Verdict::CleanEnd => write!(f, "\n  {name} ends cleanly at {offset:#x}")?,
-                Verdict::Unproven if self.vote_maybe_lost() => {
+                Verdict::Unproven if self.length == LengthVerdict::Truncated => {
                     write!(f, "\n  {name} is truncated after {offset:#x}")?
                 }
                 Verdict::Unproven if self.unreadable.is_some() => write!(
@@ -283,6 +285,9 @@ impl fmt::Display for RecoveryReport {
         write!(f, ", incarnation {}, opened in {ms:.1} ms", self.incarnation)?;
         self.fmt_mode(f)?;
         self.fmt_tail(f)?;
+        if self.is_restored {
+            write!(f, "\n  the log comes from a backup, and lacks all later votes and entries")?;
+        }
         if self.batches_again > 0 {
             let count = self.batches_again;
             write!(f, "\n  {count} valid batches were not proven durable and were copied")?;

@@ -9,7 +9,7 @@ use crate::{fs::SyncPoint, hard_state::data_loss::InheritedLoss};
 /// How an open by a repair differs from an application's.
 #[derive(Clone, Debug)]
 pub(crate) struct OpenArguments {
-    /// Set by a repair, whose open does not mean that a node has run on a backup copy.
+    /// Set by a repair, which leaves it to a later open to record the loss of a backup copy.
     pub(crate) keeps_backup_marker: bool,
     /// Leaves the length of the rewrite pool to the application, whose options determine it.
     pub(crate) keeps_rewrite_pool: bool,

@@ -16,7 +16,9 @@ use crate::{
 pub fn acknowledge_losses(fs: Arc<dyn Fs>, options: &Options, keys: &[Option<u64>]) -> Result<()> {
     let headers = SegmentHeaders::read(&*fs, &list_files(&*fs)?);
     let encoding = headers.newest_valid().map(|header| header.encoding).unwrap_or_default();
-    let (groups, _) = Groups::open_on(fs, offline_options(&encoding, options))?;
+    let mut options = offline_options(&encoding, options);
+    options.open_arguments.keeps_backup_marker = false;
+    let (groups, _) = Groups::open_on(fs, options)?;
     for key in keys {
         let mut log = key.map_or_else(|| groups.default_log(), |key| groups.get(key))?;
         log.acknowledge_loss()?;

@@ -9,7 +9,7 @@ use crate::{
     backup::{
         LogFile,
         copy::{FileLocation, copy, exists, have_same_contents, path, write_atomically},
-        copy_in_order, files_in_copy_order,
+        copy_in_order, files_in_copy_order, mark_as_copy,
     },
     directory::Inventory,
     entry::LogId,
@@ -78,6 +78,7 @@ pub(crate) fn backup(
     link: Option<Linker<'_>>,
 ) -> Result<(), RepairError> {
     to.make_dirs().map_err(|e| Error::io("make directories in", to.root(), e))?;
+    mark_as_copy(to)?;
     let mut parts = files_in_copy_order(inventory);
     // Skip the files that an interrupted backup has already copied. Refuse to overwrite a file
     // that has the same name but other contents.

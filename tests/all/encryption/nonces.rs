@@ -78,6 +78,7 @@ fn encrypted() -> Options {
 /// Makes the same calls for every `variant`, with different data of the same length.
 fn write_variant(fs: &SimFs, log: &mut Log, variant: u64) {
     let data = |nth: u64, len| noise(variant << 8 | nth, len);
+    log.acknowledge_loss().unwrap();
     let first = log.next_log_index();
     let entry = |nth| hardlog::Entry::new(first + nth, 1, data(nth, 100));
     log.append(&[entry(0), entry(1), entry(2)]).unwrap();

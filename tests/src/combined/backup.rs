@@ -297,11 +297,13 @@ pub(super) fn restore_and_read(
 
 fn restore_and_open(backup: &dyn Fs, mode: &ModeOptions, as_groups: bool) -> Check<Store> {
     let fs = SimFs::new(0);
-    restore(backup, &fs, &mut |_| {}).map_err(|e| format!("the restore failed: {e}"))?;
+    let restored = restore(backup, &fs, &mut |_| {});
+    let report = restored.map_err(|e| format!("the restore failed: {e}"))?.report;
+    let is_truncated = report.losses().any(|loss| loss.code == Code::W107);
+    ensure!(!is_truncated, "the restored backup looks truncated: {report}");
     let options = mode.apply(Options::new().segment_size(1 << 20).background(false));
     let store = Store::open(Arc::new(fs), options, as_groups);
     let store = store.map_err(|e| format!("the restored backup does not open: {e}"))?;
-    let may_lack_votes = store.report.vote_maybe_lost();
-    ensure!(!may_lack_votes, "the restored backup looks truncated: {}", store.report);
+    ensure!(store.report.vote_maybe_lost(), "the restored backup can vote: {}", store.report);
     Ok(store)
 }

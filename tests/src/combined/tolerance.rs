@@ -74,7 +74,7 @@ tolerances! {
     /// A damaged batch that nothing proves durable may be dropped, with all later ones.
     UnprovenTail: "durability.md", "The last acknowledged batches are corrupted";
     /// The batches after the cut are lost, with their votes and their changes to the set of groups.
-    TruncatedSegment: "durability.md", "If the newest segment is cut short";
+    TruncatedSegment: "durability.md", "a directory whose newest segment was cut short";
     /// A repair may lose what its plan names, in the groups that the damage has touched, and the trim,
     /// commit index and snapshot mark of a lost batch. With a replica, it may lose entries only beside
     /// a hidden vote, a lost trim, a lost State, a term of 0 or a snapshot beyond the replica's end.

@@ -41,8 +41,8 @@ const DANGER: &str = "Apply this only if the log has no replica. In a cluster, t
 /// Maximum number of logs in text output.
 const LOGS_MAX: usize = 20;
 
-/// Put the only copy of a log back into service after a loss. UNSAFE in a cluster. Shows a plan;
-/// writes only with --apply.
+/// Put the only copy of a log back into service after a loss or a restore. UNSAFE in a cluster.
+/// Shows a plan; writes only with --apply.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The log's directory.
@@ -64,6 +64,7 @@ struct Plan<'a> {
     logs: Vec<(Option<u64>, &'a Summary)>,
     /// The files that are moved to `quarantine/`, in all logs.
     snapshots: Vec<&'a SnapshotReport>,
+    is_backup_copy: bool,
     digest: String,
 }
 
@@ -123,7 +124,7 @@ fn check(report: &VerifyReport, args: &Args) -> Result<(), Failure> {
         return Err(Failure::Damaged(because(&why)));
     }
     let why = if report.is_raft_node() {
-        &format!("it is a log of hardlog-raft. {}", advice::RESCUE)
+        &format!("it is a log of hardlog-raft. {}", advice::rescue(report, &args.dir))
     } else if advice::has_regions(&args.dir) {
         advice::RESOLVE_FIRST
     } else {
@@ -140,7 +141,8 @@ impl<'a> Plan<'a> {
         let mut hasher = DefaultHasher::new();
         (end, format!("{logs:?}")).hash(&mut hasher);
         let snapshots = report.snapshots_to_quarantine().collect();
-        Self { logs, snapshots, digest: format!("{:016x}", hasher.finish()) }
+        let is_backup_copy = report.is_backup_copy;
+        Self { logs, snapshots, is_backup_copy, digest: format!("{:016x}", hasher.finish()) }
     }
 
     fn confirm(&self, args: &Args, out: &mut Out) -> Result<(), Failure> {
@@ -165,6 +167,7 @@ impl<'a> Plan<'a> {
         for (key, log) in self.logs.iter().take(LOGS_MAX) {
             let name = key.map_or(String::new(), |key| format!("group {key}: "));
             let loss = match log.data_loss() {
+                _ if self.is_backup_copy => "it lacks all votes and entries since the backup",
                 Some(DataLoss::Vote) => "a vote and synced entries may be lost",
                 _ => "synced data was lost",
             };
@@ -198,10 +201,11 @@ impl<'a> Plan<'a> {
     }
 
     fn object(&self, args: &Args, is_applied: bool) -> serde_json::Value {
+        let of_backup = self.is_backup_copy.then_some(DataLoss::Vote);
         let row = |(key, log): &(Option<u64>, &Summary)| {
             json!({
                 "group": key,
-                "data_loss": log.data_loss().map(json::loss_name),
+                "data_loss": log.data_loss().max(of_backup).map(json::loss_name),
                 "maybe_lost": log.maybe_lost,
             })
         };

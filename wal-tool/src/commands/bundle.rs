@@ -140,7 +140,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let manifest = Contents {
         schema: "wal-tool.bundle/1",
         exit: code,
-        verdict: json::verdict(report.outcome()),
+        verdict: json::verdict_of(&report),
         dir: args.dir.display().to_string(),
         file: output.display().to_string(),
         version: env!("CARGO_PKG_VERSION"),

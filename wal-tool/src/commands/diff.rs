@@ -96,7 +96,7 @@ fn replicas(report: &DiffReport, dirs: &[PathBuf]) -> Rows {
         json!({
             "dir": dir.display().to_string(),
             "log": replica.report.summary.log_id.map(|id| id.to_string()),
-            "verdict": json::verdict(replica.outcome()),
+            "verdict": json::verdict_of(&replica.report),
             "indexes": replica.span,
             "term": hs.term,
             "vote": hs.vote,

@@ -64,7 +64,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     }
     let window = LiveEntries::with_keys(&fs, args.selector.key, keys)?;
     let report = window.report();
-    header(&report.summary, &args.dir)?;
+    header(report, &report.summary, &args.dir)?;
     if args.all_groups {
         check_whole(&fs, report)?;
     }
@@ -188,7 +188,7 @@ impl Exporter<'_> {
         read: impl FnOnce(Visitor<'_>) -> Result<(), Error>,
     ) -> Result<(), Failure> {
         let Self { fs, report, lines, is_damaged, .. } = self;
-        lines.opening(&Opening::Log(header(summary, fs.root())?))?;
+        lines.opening(&Opening::Log(header(report, summary, fs.root())?))?;
         let mut is_complete = snapshot(snapshots, summary, lines)?;
         let mut entries = 0;
         let mut written = Ok(());
@@ -217,11 +217,11 @@ impl Exporter<'_> {
 }
 
 /// Returns the first row of a log's export. Fails if damage hides a part of it.
-fn header(summary: &Summary, dir: &Path) -> Result<LogHeader, Failure> {
+fn header(report: &VerifyReport, summary: &Summary, dir: &Path) -> Result<LogHeader, Failure> {
     let why = match summary.window {
         None => "the log's index range is unknown",
         Some(_) if summary.meta.len() < summary.slots => "a metadata slot cannot be decrypted",
-        Some(window) => return Ok(LogHeader::new(summary, window)),
+        Some(window) => return Ok(LogHeader::new(report, summary, window)),
     };
     let next = next::verify(dir);
     Err(Failure::Damaged(format!("cannot export {}: {why}; run {next}", dir.display())))

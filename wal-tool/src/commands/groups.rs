@@ -71,7 +71,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     out.object(&Listing {
         schema: "wal-tool.groups/1",
         exit: code,
-        verdict: json::verdict(report.outcome()),
+        verdict: json::verdict_of(&report),
         dir: args.dir.display().to_string(),
         groups,
         mode: ModeFields::new(&report),

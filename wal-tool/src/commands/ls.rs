@@ -101,7 +101,7 @@ fn print_json(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<(
     out.object(&Listing {
         schema: "wal-tool.ls/1",
         exit: report.outcome().code(),
-        verdict: json::verdict(report.outcome()),
+        verdict: json::verdict_of(report),
         dir: args.dir.display().to_string(),
         quick: args.quick,
         first: report.summary.window.map(|(first, _)| first),

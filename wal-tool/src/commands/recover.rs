@@ -94,7 +94,7 @@ fn print_result(
             "vows_doubtful": plan.vows_doubtful,
             "slots_doubtful": plan.slots_doubtful,
             "quarantined": quarantined,
-            "verdict": json::verdict(report.outcome()),
+            "verdict": json::verdict_of(report),
         }));
     }
     let title = out.styled(Style::Strong, &args.output.display().to_string());

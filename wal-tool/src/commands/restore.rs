@@ -29,6 +29,7 @@ use crate::{
         log_path::backup_dir,
     },
     report::{
+        advice,
         copy::{print_damage, print_summary, with_progress},
         json::{self, ModeFields},
         next,
@@ -107,9 +108,7 @@ pub(crate) fn run(args: &Args, keys: &KeyFiles, out: &mut Out) -> CommandResult 
         } else if code == DAMAGED {
             print_damage(report, &args.dir, out)?;
         }
-        out.line("  This copy lacks all votes and entries written since the backup. While the")?;
-        out.line("  cluster runs, do not start it under its old id: add a new node instead.")?;
-        out.line("  If the log is from hardlog-kv, `hardlog-kv restore` starts a new cluster.")?;
+        advice::print(report.advice(), report, &args.dir, out)?;
     } else {
         out.object(&Restored {
             schema: "wal-tool.restore/1",

@@ -27,18 +27,29 @@ pub(crate) const VOTE_WARNING: &str =
 
 const WITH_LOSS: &str = "OPENS WITH A LOSS";
 
-const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes and entries. If \
-    other nodes survive, add a node with a new id instead. Start it only if the log has no \
-    replicas, or as the first node of a new cluster.";
+const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes and entries, so it \
+    refuses to vote. If a majority of the nodes survives, add a node with a new id instead. \
+    Otherwise stop all other nodes for good, and treat this as the only copy.";
 
 /// hardlog-raft-engine cannot keep a region from voting, so it refuses the whole directory.
 pub(crate) const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while a region is corrupt or has \
     lost writes. Run hardlog-resolve DIR, which names those regions and the choices.";
 
 /// hardlog-raft keeps its own record of a loss, and knows its voters.
-pub(crate) const RESCUE: &str = "A node that is its cluster's only voter can start as it is. If the \
-    other voters are permanently lost, run hardlog-kv rescue --dir DIR, or use \
-    hardlog_raft::rescue::Rescue in your own service.";
+pub(crate) fn rescue(report: &VerifyReport, dir: &Path) -> String {
+    let when = match report.vote_maybe_lost() || report.is_backup_copy {
+        true => "If this is the only node, or the other voters are permanently lost",
+        false => {
+            "A node that is its cluster's only voter can start as it is. If the other voters are \
+             permanently lost"
+        }
+    };
+    let dir = next::shell_quote(dir);
+    format!(
+        "{when}, run hardlog-kv rescue --dir {dir}, or use hardlog_raft::rescue::Rescue in your own \
+         service."
+    )
+}
 
 /// The values of the JSON field `advice`.
 pub(crate) const NAMES: [&str; 9] = [
@@ -81,7 +92,11 @@ pub(crate) fn verdict(report: &VerifyReport) -> &'static str {
 /// Returns whether the log is undamaged, but has lost synced data.
 pub(crate) fn has_only_recorded_loss(report: &VerifyReport) -> bool {
     let opens = matches!(report.outcome(), Outcome::Clean | Outcome::Heals);
-    matches!(report.only_copy_step(), Some(OnlyCopyStep::Acknowledge | OnlyCopyStep::Rescue))
+    // A backup is complete as of its time.
+    let has_loss =
+        report.logs_with_loss().any(|(_, log)| log.data_loss() > Some(DataLoss::UnprovenTail));
+    has_loss
+        && matches!(report.only_copy_step(), Some(OnlyCopyStep::Acknowledge | OnlyCopyStep::Rescue))
         || opens && report.snapshots_of_lost_entries().next().is_some()
 }
 
@@ -150,7 +165,11 @@ pub(crate) fn print(
 fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     let (text, command) = match report.only_copy_step() {
         None => return Ok(()),
-        Some(OnlyCopyStep::Rescue) => return out.paragraph("  ", RESCUE),
+        Some(OnlyCopyStep::Rescue) => return out.paragraph("  ", &rescue(report, dir)),
+        Some(OnlyCopyStep::Acknowledge) if has_regions(dir) && report.is_backup_copy => (
+            "accept the loss to use it",
+            format!("hardlog-resolve {} --accept-loss", next::shell_quote(dir)),
+        ),
         Some(OnlyCopyStep::Acknowledge) if has_regions(dir) => {
             return out.paragraph("  ", "If this is the only copy, run hardlog-resolve DIR.");
         }

@@ -66,7 +66,9 @@ fn copies_of_a_log_that_opens_but_has_lost_data_are_damaged() {
             let message = text(&output.stdout);
             assert_eq!(code(&output), 3, "{command}: {output:?}");
             assert!(message.contains(&format!("explain {finding}")), "{message}");
-            assert!(!message.contains("repair") && !message.contains(".partial"), "{message}");
+            // Only the advice for a restored log may name a repair.
+            let (result, _) = message.split_once("ADVICE").unwrap_or((&message, ""));
+            assert!(!result.contains("repair") && !message.contains(".partial"), "{message}");
         }
         assert_eq!(code(&tool(home.path(), "export log --all-groups")), 3);
     }

@@ -54,14 +54,26 @@ fn a_group_whose_entries_are_dropped_is_not_reported_as_lossless() {
     }
 }
 
+/// Checks that the exports of two logs differ only in the lost vote that the first one records, and
+/// so in the checksum on their last lines.
+pub(crate) fn assert_is_restored_from(home: &Path, restored: &str, original: &str) {
+    let export = |dir: &str| {
+        let all = text(&tool(home, &format!("export {dir}")).stdout);
+        all.trim_end().rsplit_once('\n').expect("the export has several lines").0.to_owned()
+    };
+    let (copy, loss) = (export(restored), "\"data_loss\":\"vote\",");
+    assert!(copy.contains(loss) && copy.replacen(loss, "", 1) == export(original));
+}
+
 #[test]
-fn a_restored_log_is_not_to_be_started_until_a_node_has_opened_it() {
+fn a_restored_log_votes_only_after_the_step_that_the_tool_prints() {
     let home = set_up(&[("log", logs::healthy())]);
     let home = home.path();
     succeed(home, "backup log backup");
     succeed(home, "restore backup new");
     assert!(apply(home, "truncate new --after 595").contains(COPY_ADVICE));
-    succeed(home, "restore backup second");
+    let printed = output_of(home, "restore backup second");
+    assert!(printed.contains("wal-tool acknowledge-loss second"), "{printed}");
     succeed(home, "recover backup --output third");
     let commands = ["status new", "verify new", "status second", "verify second", "verify third"];
     for command in commands.into_iter().chain(["verify backup"]) {
@@ -70,10 +82,15 @@ fn a_restored_log_is_not_to_be_started_until_a_node_has_opened_it() {
         assert_eq!(json(home, command)["advice"], "backup copy");
     }
     assert_eq!(json(home, "verify log")["advice"], "start");
-    let (log, report) = Log::open(home.join("second"), logs::options()).expect("open the log");
-    assert!(report.is_clean(), "{report}");
-    log.close().expect("close cleanly");
-    assert_eq!(json(home, "verify second")["advice"], "start");
+    let vote = |dir: &str| Log::open(home.join(dir), logs::options())?.0.save_vote(99, 1);
+    assert!(vote("second").is_err());
+    assert_eq!(json(home, "verify second")["advice"], "replace");
+    // The step works both before and after the first open.
+    for dir in ["second", "third"] {
+        apply(home, &format!("acknowledge-loss {dir}"));
+        assert_eq!(json(home, &format!("verify {dir}"))["advice"], "start");
+        vote(dir).expect("save the vote");
+    }
 }
 
 #[test]

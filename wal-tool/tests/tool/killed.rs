@@ -148,7 +148,7 @@ fn a_restore_that_is_killed_while_it_moves_files_can_be_repeated() {
         interrupt_move(home, count);
         assert_is_called_unfinished(home, "new/.partial");
         succeed(home, "restore kept new");
-        assert_eq!(succeed(home, "export new"), succeed(home, "export n1"));
+        drills::assert_is_restored_from(home, "new", "n1");
         Log::open(home.join("new"), logs::options()).expect("open the log");
         fs::remove_dir_all(home.join("new")).expect("remove the directory");
     }

@@ -3,7 +3,7 @@
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
-use crate::{code, directories as logs, text, tool};
+use crate::{code, directories as logs, drills, text, tool};
 
 /// Lists all paths under `dir`, recursively.
 fn names(dir: &Path) -> Vec<String> {
@@ -82,14 +82,14 @@ fn an_empty_directory_is_filled_in_place() {
     let before = inode();
     let output = tool(home, "restore kept volume");
     assert_eq!((code(&output), inode()), (0, before), "{output:?}");
-    assert_eq!(tool(home, "export volume").stdout, tool(home, "export n1").stdout);
+    drills::assert_is_restored_from(home, "volume", "n1");
     assert!(!volume.join(".partial").exists());
     assert_eq!(code(&tool(home, "restore kept volume")), 6, "nothing is overwritten");
 
     let here = home.join("here");
     fs::create_dir(&here).expect("create the directory");
     assert_eq!(code(&tool(&here, "restore ../kept .")), 0);
-    assert_eq!(tool(&here, "export .").stdout, tool(home, "export n1").stdout);
+    drills::assert_is_restored_from(&here, ".", "../n1");
     assert_eq!(code(&tool(home, "verify here")), 0);
 }
 
@@ -119,7 +119,7 @@ fn a_log_with_snapshots_on_another_disk_can_be_copied_and_repaired() {
         assert_eq!(code(&tool(home, command)), 0, "{command}");
     }
     assert!(!home.join("back/snapshots").is_symlink());
-    assert!(tool(home, "export back").stdout == export);
+    drills::assert_is_restored_from(home, "back", "peer");
 
     let snapshot = tool(home, "snapshot export n1").stdout;
     fs::write(home.join("snapshot.ndjson"), snapshot).expect("write the file");

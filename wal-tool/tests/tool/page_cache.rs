@@ -46,7 +46,8 @@ fn a_backup_and_a_restore_bypass_the_page_cache() {
         return eprintln!("skipped: needs fincore, and a file system with direct reads");
     }
     succeed(home, "backup log backup");
-    succeed(home, "restore backup restored");
+    // The advice in the text output reads one header, to see whether its command needs a key.
+    succeed(home, "restore backup restored --json");
     // The quick check reads the newest segment and both ends of the others, with read-ahead.
     fs::remove_file(segments(&dir).max().expect("a segment")).expect("remove the newest segment");
     assert!(cached_len(&dir) < Some(SEGMENT_LEN / 2), "{:?}", cached_len(&dir));

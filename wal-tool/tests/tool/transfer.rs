@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use crate::{code, directories as logs, fixtures, keys::succeed, text, tool};
+use crate::{code, directories as logs, drills, fixtures, keys::succeed, text, tool};
 
 fn write_to(home: &Path, name: &str, disk: &hardlog::fs::sim::SimFs) {
     logs::write_to(disk, &home.join(name));
@@ -145,7 +145,7 @@ fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
     };
     assert_eq!(names("back"), names("healthy"));
     assert_eq!(names("back/snapshots"), names("healthy/snapshots"));
-    assert_eq!(tool(home, "export back").stdout, tool(home, "export healthy").stdout);
+    drills::assert_is_restored_from(home, "back", "healthy");
 
     let victim = fs::read_dir(home.join("kept/log"))
         .expect("list the directory")

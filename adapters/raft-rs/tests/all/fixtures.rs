@@ -45,6 +45,8 @@ pub(crate) fn migrate_founders(founders: &[u64], disks: &BTreeMap<u64, SimFs>) {
     migrate(&Source::new(&old, 0), &dir, options()).unwrap();
     for id in founders {
         backup(&DiskFs::new(&dir), &disks[id], &mut |_| {}).unwrap();
+        // The log has moved, and lacks nothing.
+        disks[id].remove_file(hardlog::fs::Dir::Tmp, hardlog::layout::BACKUP_MARKER);
     }
 }
 

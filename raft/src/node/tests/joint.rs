@@ -6,7 +6,7 @@ use hardlog::{Batch, Entry, EntryId, Index, Log};
 
 use super::on_disk::{Counter, load, log_with_old_commit_index};
 use crate::{
-    Error, Membership, VotingRestriction, boot,
+    Error, Membership, boot,
     membership::{Change, Configuration},
     payload::Payload,
     restriction,
@@ -35,19 +35,6 @@ fn a_machine_may_be_ahead_of_the_log_while_an_old_voter_can_lead() {
         let mut log = log_with(dir.path(), &membership, 4, membership.clone());
         match (load(&Counter::at(EntryId::new(9, 1)), &mut log), membership.is_joint()) {
             (Ok(_), true) | (Err(Error::StateMachineAhead { .. }), false) => {}
-            (other, _) => panic!("{membership:?}: {other:?}"),
-        }
-    }
-}
-
-#[test]
-fn a_lost_vote_stops_the_node_while_an_old_voter_can_lead() {
-    for membership in [joint(), joint().leave_joint()] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut log = log_with(dir.path(), &membership, 4, membership.clone());
-        restriction::record(&mut log, VotingRestriction::LostVote).unwrap();
-        match (load(&Counter::default(), &mut log), membership.is_joint()) {
-            (Err(Error::VoteInDoubt), true) | (Ok(_), false) => {}
             (other, _) => panic!("{membership:?}: {other:?}"),
         }
     }

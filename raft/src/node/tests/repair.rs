@@ -377,10 +377,19 @@ fn a_sole_voter_that_cannot_be_repaired_reports_the_next_step() {
         let options = Options::new().segment_size(SEGMENT);
         repair::apply(&log, &repair_options, &ApplyOptions { options, ..ApplyOptions::default() })
             .unwrap();
-        (1..=2).for_each(|id| cluster.restart(id));
+        let (mut log, _) = hardlog::Log::open(&dir, cluster.config(1).log).unwrap();
+        let needs_rescue = crate::restriction::is_vote_lost(&log);
+        assert_eq!(needs_rescue, why.contains("vote"));
+        if needs_rescue {
+            crate::rescue::Rescue::plan(&log).unwrap().apply(&mut log).unwrap();
+        }
+        log.close().unwrap();
+        // A rescue removes the learner.
+        let last = if needs_rescue { 1 } else { 2 };
+        (1..=last).for_each(|id| cluster.restart(id));
         cluster.write("end");
         cluster.agree();
-        assert_eq!(cluster.commands(2).len(), LARGE + 1);
+        assert_eq!(cluster.commands(last).len(), LARGE + 1);
     }
 }
 

@@ -93,40 +93,40 @@ fn an_abstaining_node_claims_a_log_whose_repair_lost_its_identity() {
     assert_eq!(crate::identity::owner(&log), Some((1, 7)));
 }
 
+/// A sole voter too may have lost the entries that added others.
 #[test]
-fn only_a_sole_voter_starts_after_a_repair_that_may_have_lost_a_vote() {
-    for mut cluster in [alone(), Cluster::start(3)] {
+fn a_node_that_may_have_lost_a_vote_starts_only_after_a_rescue() {
+    let losses: [fn(&std::path::Path); 2] = [
+        |dir| {
+            let (mut log, _) = hardlog::Log::open(dir, hardlog::Options::new()).unwrap();
+            crate::restriction::record(&mut log, crate::VotingRestriction::LostVote).unwrap();
+        },
+        |dir| {
+            let backup = dir.with_extension("backup");
+            let [from, to] = [dir, &backup].map(hardlog::fs::disk::DiskFs::new);
+            hardlog::backup::backup(&from, &to, &mut |_| {}).unwrap();
+            std::fs::remove_dir_all(dir).unwrap();
+            std::fs::rename(backup, dir).unwrap();
+        },
+    ];
+    for (lose_vote, size) in losses.into_iter().flat_map(|it| [(it, 1), (it, 3)]) {
+        let mut cluster = if size == 1 { alone() } else { Cluster::start(size) };
         cluster.write("x");
         cluster.agree();
-        cluster.shutdown(1);
-        let options = hardlog::Options::new().segment_size(SEGMENT);
-        let (mut log, _) = hardlog::Log::open(cluster.dir(1), options).unwrap();
-        log.save_meta(8, hardlog::Class::Promise, &[2]).unwrap();
-        log.close().unwrap();
+        (1..=size).for_each(|id| cluster.shutdown(id));
+        lose_vote(&cluster.dir(1));
         let mut config = cluster.config(1);
         // Setting `abstain` does not clear the stronger restriction.
         config.raft.abstain = true;
-        match (Node::start(config, Journal::default()), cluster.peers.len()) {
-            (Ok(node), 1) => {
-                until("the node leads and commits", || node.handle().status().commit >= 3)
-            }
-            (Err(Error::VoteInDoubt), 3) => {}
-            (other, size) => panic!("{size} nodes: {other:?}"),
-        }
+        let refused = Node::start(config, Journal::default());
+        assert!(matches!(refused, Err(Error::VoteInDoubt)), "{size} nodes: {refused:?}");
+        let (mut log, _) = hardlog::Log::open(cluster.dir(1), cluster.config(1).log).unwrap();
+        crate::rescue::Rescue::plan(&log).unwrap().apply(&mut log).unwrap();
+        log.close().unwrap();
+        cluster.restart(1);
+        cluster.write("y");
+        assert_eq!(cluster.commands(1).len(), 2);
     }
-}
-
-#[test]
-fn a_lost_vote_stops_a_sole_voter_whose_log_does_not_explain_its_configured_peers() {
-    let mut cluster = alone();
-    cluster.write("x");
-    cluster.shutdown(1);
-    let (mut log, _) = hardlog::Log::open(cluster.dir(1), cluster.config(1).log).unwrap();
-    crate::restriction::record(&mut log, crate::VotingRestriction::LostVote).unwrap();
-    drop(log);
-    let peer = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    cluster.peers.insert(2, peer.local_addr().unwrap());
-    assert!(matches!(cluster.try_restart(1), Err(Error::VoteInDoubt)));
 }
 
 #[test]

@@ -272,7 +272,7 @@ fn import_into_log(
         }
     })?;
     // The log was unlocked for a moment.
-    if report.vote_maybe_lost() {
+    if report.vote_maybe_lost() && !unlocked.is_backup_copy {
         return Err(vote_maybe_lost(dir));
     }
     let id_in_log = log.id_at(id.index).ok();

@@ -14,7 +14,10 @@
 pub(crate) mod reader;
 pub(crate) mod writer;
 
-use hardlog::{Class, inspect::Summary};
+use hardlog::{
+    Class, DataLoss,
+    inspect::{Summary, VerifyReport},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::report::json::{self, Base64, Crc, Id};
@@ -62,7 +65,9 @@ pub(crate) struct LogHeader {
 
 impl LogHeader {
     /// Describes a log that has the entries from `first` to before `next`.
-    pub(crate) fn new(summary: &Summary, (first, next): (u64, u64)) -> Self {
+    pub(crate) fn new(report: &VerifyReport, summary: &Summary, (first, next): (u64, u64)) -> Self {
+        // An import of a backup's export is a restored log too.
+        let loss = summary.data_loss().max(report.is_backup_copy.then_some(DataLoss::Vote));
         let slots = summary.meta.iter().map(|(key, class, value)| Slot {
             key: *key,
             promise: *class == Class::Promise,
@@ -78,7 +83,7 @@ impl LogHeader {
             meta: slots.collect(),
             snapshot: summary.mark.map(|mark| mark.id.into()),
             maybe_lost: summary.maybe_lost,
-            data_loss: summary.data_loss().map(|loss| json::loss_name(loss).to_owned()),
+            data_loss: loss.map(|loss| json::loss_name(loss).to_owned()),
         }
     }
 }

@@ -60,7 +60,7 @@ impl<'a> Report<'a> {
         Self {
             schema,
             exit: report.outcome().code(),
-            verdict: verdict(report.outcome()),
+            verdict: verdict_of(report),
             advice: (!dir.is_file()).then(|| advice::name(report.advice())),
             dir: dir.display().to_string(),
             quick: report.quick,
@@ -115,6 +115,11 @@ impl ModeFields {
 /// Returns the value of a `verdict` field.
 pub(crate) fn verdict(outcome: Outcome) -> String {
     outcome.name().to_lowercase()
+}
+
+/// Returns that field for a directory, which may open although it has lost data.
+pub(crate) fn verdict_of(report: &VerifyReport) -> String {
+    advice::verdict(report).to_lowercase()
 }
 
 /// Converts one group of a multi-group directory.

@@ -162,6 +162,8 @@ impl Storage {
         }
         self.disk = SimFs::new(seed);
         backup(&DiskFs::new(dir), &self.disk, &mut |_| {}).unwrap();
+        // The log has moved, and lacks nothing.
+        self.disk.remove_file(hardlog::fs::Dir::Tmp, hardlog::layout::BACKUP_MARKER);
         true
     }
 

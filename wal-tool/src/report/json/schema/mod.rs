@@ -138,9 +138,17 @@ fn exit_code() -> Value {
     json!({ "enum": [0, 1, 2, 3, 4, 5, 6, 7, 8, 130] })
 }
 
-/// The lower-case name of an `Outcome`.
+/// The verdict of the text output, in lower case.
 fn verdict() -> Value {
-    one_of(&["clean", "heals on open", "damaged", "unreadable", "newer format"])
+    one_of(&[
+        "clean",
+        "heals on open",
+        "opens with a loss",
+        "corrupt groups",
+        "damaged",
+        "unreadable",
+        "newer format",
+    ])
 }
 
 /// An object. Fields whose names end with `?` are optional.
