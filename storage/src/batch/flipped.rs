@@ -10,13 +10,10 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{
     BatchHeader, Format, crc,
-    decode::Section,
     header_field::{CRC, SECTIONS_LEN},
     magic_at,
+    mend::{checked_ranges, wrong_byte},
 };
-
-/// The polynomial of CRC-32/IEEE, reflected.
-const POLYNOMIAL: u32 = 0xEDB8_8320;
 
 /// Returns the candidates for the batch at `offset` of a segment. `bytes` has as much of it as its
 /// header asks for, unless that is an impossible length.
@@ -40,20 +37,7 @@ pub(crate) fn candidates(format: Format, bytes: &[u8], salt: u64, offset: u64) -
 
 /// Returns the candidate in the first body that fails its CRC, or else in the padding.
 fn in_bodies(format: Format, header: &BatchHeader, bytes: &[u8]) -> Option<usize> {
-    let sections = format.sections(header, bytes);
-    let blocks = sections.blocks();
-    let mut bodies: Vec<_> = blocks.iter().map(|block| (block.stored, block.crc)).collect();
-    for section in sections {
-        match section.ok()?.body {
-            Section::Entries(run) | Section::Rewrite(run) if blocks.is_empty() => {
-                bodies.extend((0..run.count).map(|i| run.payload(i)));
-            }
-            Section::Refill { body, crc, .. } if blocks.is_empty() => bodies.push((body, crc)),
-            Section::Meta(slot) => bodies.push((slot.body, slot.crc)),
-            _ => {}
-        }
-    }
-    for (range, stored) in bodies {
+    for (range, stored) in checked_ranges(format, header, bytes) {
         let difference = stored ^ crc::hash(bytes.get(range.clone())?);
         if difference != 0 {
             return locate(difference, range);
@@ -69,9 +53,6 @@ fn only_bit(word: u32) -> Option<usize> {
 
 /// Returns the bit whose inversion changes by `difference` a CRC that ends with the bytes `range`.
 fn locate(difference: u32, range: Range<usize>) -> Option<usize> {
-    let mut effect = 1;
-    (8 * range.start..8 * range.end).rev().find(|_| {
-        effect = (effect >> 1) ^ ((effect & 1) * POLYNOMIAL);
-        effect == difference
-    })
+    let (at, bits) = wrong_byte(range, difference)?;
+    only_bit(bits.into()).map(|bit| 8 * at + bit)
 }

@@ -30,28 +30,37 @@ pub(crate) fn erase_bodies(header: &BatchHeader, batch: &mut [u8]) {
     batch[header.metadata_len()..header.content_len()].fill(UNKNOWN_BYTE);
 }
 
-/// Changes one of `bytes` such that their CRC changes by `difference`, if that is possible. In a long
-/// range several bytes may do, and the change of the fewest bits is the likeliest.
+/// Changes one of `bytes` such that their CRC changes by `difference`, if that is possible.
 pub(crate) fn mend_byte(bytes: &mut [u8], difference: u32) {
+    if let Some((at, bits)) = wrong_byte(0..bytes.len(), difference) {
+        bytes[at] ^= bits;
+    }
+}
+
+/// Returns a byte, and the bits of it whose inversion changes by `difference` a CRC that ends with
+/// `range`. In a long range several bytes may do, and the change of the fewest bits is the likeliest.
+pub(super) fn wrong_byte(range: Range<usize>, difference: u32) -> Option<(usize, u8)> {
     if difference == 0 {
-        return;
+        return None;
     }
     let step_back = |register: u32, _| match register >> 31 {
         0 => register << 1,
         _ => (register ^ POLYNOMIAL) << 1 | 1,
     };
     let mut register = difference;
-    let candidates = (0..bytes.len()).rev().filter_map(|at| {
+    let candidates = range.rev().filter_map(|at| {
         register = (0..8).fold(register, step_back);
         Some((at, u8::try_from(register).ok()?))
     });
-    if let Some((at, bits)) = candidates.min_by_key(|(_, bits)| bits.count_ones()) {
-        bytes[at] ^= bits;
-    }
+    candidates.min_by_key(|(_, bits)| bits.count_ones())
 }
 
 /// Returns the stored ranges that have a CRC of their own, each with that CRC.
-fn checked_ranges(format: Format, header: &BatchHeader, batch: &[u8]) -> Vec<(Range<usize>, u32)> {
+pub(super) fn checked_ranges(
+    format: Format,
+    header: &BatchHeader,
+    batch: &[u8],
+) -> Vec<(Range<usize>, u32)> {
     let sections = format.sections(header, batch);
     let mut ranges: Vec<_> = sections.blocks().iter().map(|it| (it.stored, it.crc)).collect();
     let has_blocks = !ranges.is_empty();
