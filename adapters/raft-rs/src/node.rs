@@ -37,7 +37,8 @@ const PROBE: &[u8] = b"hardlog-probe";
 /// With `check_quorum`, a follower grants no vote for `election_tick` ticks after it has heard from
 /// its leader, and lease reads rely on that. A `RawNode` forgets it at a restart. A `Node` therefore
 /// neither votes nor campaigns for that long after its start, unless it is new or the only voter, or
-/// the leader transfers its leadership.
+/// the leader transfers its leadership. A leader that is cut off from its peers can still serve stale
+/// lease reads for up to two election timeouts, which only `ReadOnlyOption::Safe` prevents.
 ///
 /// # The event loop
 ///
