@@ -132,8 +132,8 @@ pub enum MigrationError {
     /// `open_or_migrate` could not check whether the old store has changed.
     #[error(
         "cannot compare {} with the old store that it replaced: {source}; remove the cause and start \
-         again, or, if the old store is deleted or the node has not run on it since the migration, \
-         make {} an empty file; otherwise replace this member",
+         again, or, if there is no old store or the node has not run on it since this log was \
+         created, make {} an empty file; otherwise replace this member",
         dir.display(), marker.display()
     )]
     NotCompared {

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | present | missing, or only markers are left | open |
 //! | the pending copy | unmarked | discard the log, and continue as if it were missing |
-//! | present | marked, or the log's [`Origin`] | open if the old store is empty, is as its [`Record`] says, or never existed; otherwise fail |
+//! | present | marked, or the log's [`Origin`] | open if the old store is empty, or is as its [`Record`] says; otherwise fail |
 //! | any other | unmarked | if the old store is empty, mark it and open; otherwise fail |
 //! | missing | marked | fail |
 //! | missing | unmarked, has data | copy, write the pending file, publish, open, and mark |
@@ -147,13 +147,13 @@ impl MigrateOnce {
                 marker.create(&opened.0)?;
                 (*opened, Some(marker))
             }
-            Step::Compare(comparison) => comparison.finish(copied, &origin, has_later_vote)?,
+            Step::Compare(comparison) => comparison.finish(copied, has_later_vote)?,
         };
         // DURABILITY: an earlier start may have been killed between the rename and its sync. A power
         // cut would then remove a log on which the node has voted.
         sync_parent(&dir)?;
         marker.as_ref().map_or(Ok(()), Marker::confirm)?;
-        origin.record(&opened.0, marker.is_some())?;
+        origin.record(&opened.0)?;
         Ok(opened)
     }
 }
@@ -163,12 +163,12 @@ impl Comparison {
     fn finish(
         mut self,
         copied: Result<()>,
-        origin: &Origin,
         has_later_vote: fn(&Log, &Log) -> bool,
     ) -> Result<(Opened, Option<Marker>)> {
         if let Err(error) = copied {
             // The error itself shows nothing: a damaged store also reports missing files or keys.
-            if self.mark != Mark::Vouched && self.may_have_store(origin)? {
+            // Even a member that never had a store has one after a rollback.
+            if self.mark != Mark::Vouched && !self.marker.is_in_empty_directory() {
                 return Err(self.not_compared(error));
             }
             tracing::warn!(
@@ -209,16 +209,6 @@ impl Comparison {
         }
         let is_marked = self.mark != Mark::Missing || self.marker.create(log).is_ok();
         (self.opened, is_marked.then_some(self.marker))
-    }
-
-    /// False if the log has never had an old store, or if nothing is left at its path.
-    fn may_have_store(&self, origin: &Origin) -> Result<bool> {
-        let log = &self.opened.0;
-        let is_used = |record: &Record| !record.matches(log, &StoreState::default());
-        let had_store = self.mark != Mark::Missing
-            || self.record.as_ref().is_some_and(is_used)
-            || origin.was_marked(log)?;
-        Ok(had_store && !self.marker.is_in_empty_directory())
     }
 
     fn relation(&mut self, has_later_vote: fn(&Log, &Log) -> bool) -> Result<Relation> {

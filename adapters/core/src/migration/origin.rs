@@ -19,8 +19,6 @@ use super::{OldLog, Result, io_error, sync_parent};
 
 /// The file's name in the log's directory.
 pub(super) const ORIGIN_FILE: &str = "ORIGIN";
-/// The last line, if the old store is known to have existed.
-const MARKED: &[u8] = b"marked\n";
 
 #[derive(Debug)]
 pub(super) struct Origin {
@@ -49,11 +47,6 @@ impl Origin {
         Ok(self.read()?.starts_with(&self.describe(log)))
     }
 
-    /// Whether the old store that `log` has replaced once had its marker.
-    pub(super) fn was_marked(&self, log: &Log) -> Result<bool> {
-        Ok(self.read()?.strip_prefix(&*self.describe(log)) == Some(MARKED))
-    }
-
     fn read(&self) -> Result<Vec<u8>> {
         match fs::read(&self.file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -61,13 +54,9 @@ impl Origin {
         }
     }
 
-    /// Records that `log` replaces this old store. A start does not need the file while the store
-    /// `is_marked`, so it can then be rewritten in place.
-    pub(super) fn record(&self, log: &Log, is_marked: bool) -> Result<()> {
-        let mut contents = self.describe(log);
-        if is_marked {
-            contents.extend_from_slice(MARKED);
-        }
+    /// Records that `log` replaces this old store.
+    pub(super) fn record(&self, log: &Log) -> Result<()> {
+        let contents = self.describe(log);
         if self.read()?.starts_with(&contents) {
             return Ok(());
         }

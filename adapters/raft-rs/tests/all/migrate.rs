@@ -199,7 +199,7 @@ fn an_unmarked_store_is_compared_although_the_state_machine_has_passed_its_end()
 }
 
 #[test]
-fn a_member_that_never_had_an_old_store_starts_however_its_function_fails() {
+fn files_that_cannot_be_compared_stop_even_a_member_that_never_had_an_old_store() {
     for has_old_store in [false, true] {
         let root = tempfile::tempdir().unwrap();
         let (dir, old) = (root.path().join("log"), root.path().join("old"));
@@ -220,8 +220,10 @@ fn a_member_that_never_had_an_old_store_starts_however_its_function_fails() {
         let panicked = start(|_| panic!("no such column family")).err();
         for error in [failed, panicked] {
             let is_not_compared = error.map(|it| matches!(it, MigrationError::NotCompared { .. }));
-            assert_eq!(is_not_compared, has_old_store.then_some(true));
+            assert_eq!(is_not_compared, Some(true));
         }
+        fs::write(old.join("migrated-to-hardlog"), "").unwrap();
+        start(|_| panic!("no such column family")).unwrap();
     }
 }
 

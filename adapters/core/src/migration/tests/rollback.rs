@@ -242,3 +242,20 @@ fn a_compacted_log_without_a_record_opens_beside_its_unchanged_store_and_gains_o
         assert!(matches!(refused, Err(MigrationError::OldStoreAhead { .. })), "{refused:?}");
     }
 }
+
+/// A member that was created on the log has no store until it is rolled back.
+#[test]
+fn a_locked_store_stops_a_member_that_never_had_one() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("log"), root.path().join("old"));
+    Log::create(&dir, options()).unwrap().close().unwrap();
+    start(&dir, options(), &old, false).unwrap();
+    fs::create_dir(&old).unwrap();
+    fs::write(old.join("store"), "").unwrap();
+    let marker = old.join("migrated-to-hardlog");
+    let node = Migrated { _root: root, dir, old, marker, marker_text: Vec::new() };
+    let refused = node.start(unreadable);
+    assert!(matches!(refused, Err(MigrationError::NotCompared { .. })), "{refused:?}");
+    fs::write(&node.marker, "").unwrap();
+    node.start(unreadable).unwrap();
+}
