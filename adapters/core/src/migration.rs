@@ -144,6 +144,19 @@ pub enum MigrationError {
         /// Why the old store could not be read or compared.
         source: BoxError,
     },
+    /// `open_or_migrate` found a file of the old store's kind among the log's files.
+    #[error(
+        "cannot open {}: it holds {name}, which is not a file of the log but has a namesake in the \
+         old store, so an old release may have run in this directory; if one has, replace this \
+         member; otherwise move one of the two files away",
+        dir.display()
+    )]
+    OldStoreInLog {
+        /// The directory of the log.
+        dir: PathBuf,
+        /// The name that exists in both directories.
+        name: String,
+    },
 }
 
 impl MigrationError {

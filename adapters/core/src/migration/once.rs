@@ -30,8 +30,8 @@ use hardlog::{Error, Log, Options, RecoveryReport};
 use super::{
     Migration, MigrationError, OldLog, Purpose, Result, io_error,
     marker::{Mark, Marker},
-    origin::Origin,
-    record::{Record, StoreState},
+    origin::{ORIGIN_FILE, Origin},
+    record::{RECORD_FILE, Record, StoreState},
     resolve, staging_of, sync_parent,
     unrecorded::{self, Relation},
 };
@@ -73,7 +73,7 @@ impl MigrateOnce {
     /// Opens the log in `dir`, or begins to copy `old`.
     ///
     /// # Errors
-    /// `AlreadyMigrated`, `Open`, `Io`, and those of [`Migration::begin`].
+    /// `AlreadyMigrated`, `OldStoreInLog`, `Open`, `Io`, and those of [`Migration::begin`].
     pub fn begin(dir: &Path, options: Options, old: impl Into<OldLog>) -> Result<Self> {
         let old = old.into();
         let origin = Origin::of(dir, &old)?;
@@ -248,6 +248,7 @@ fn step_with_log(
     opened: Opened,
 ) -> Result<Step> {
     let Some(marker) = marker else { return Ok(Step::Open(opened, None)) };
+    check_no_store_in_log(dir, &marker, &opened.1)?;
     let mark = marker.read()?;
     let is_marked = mark != Mark::Missing;
     if is_marked && marker.is_in_empty_directory() {
@@ -270,6 +271,25 @@ fn step_with_log(
     // DURABILITY: the copy must not return after it was emptied, or its pending file replaced.
     sync_parent(dir)?;
     Ok(Step::Copy(Migration::begin(dir, options.clone())?, marker))
+}
+
+/// If the log has taken over the old store's path, an old release creates a new store there, which
+/// no comparison would see. Other files that an application keeps beside the log are allowed.
+fn check_no_store_in_log(dir: &Path, marker: &Marker, report: &RecoveryReport) -> Result<()> {
+    // The old store may be another log, and any directory may have files of the system.
+    let is_unrelated = |name: &str| {
+        name.starts_with('.') || [ORIGIN_FILE, RECORD_FILE, "lost+found"].contains(&name)
+    };
+    let has_namesake = |name: &str| {
+        let namesake = marker.path.with_file_name(name);
+        namesake.parent() != Some(dir) && namesake.exists()
+    };
+    match report.foreign.iter().find(|name| !is_unrelated(name) && has_namesake(name)) {
+        Some(name) => {
+            Err(MigrationError::OldStoreInLog { dir: dir.to_owned(), name: name.clone() })
+        }
+        None => Ok(()),
+    }
 }
 
 fn step_without_log(

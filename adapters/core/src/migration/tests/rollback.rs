@@ -259,3 +259,14 @@ fn a_locked_store_stops_a_member_that_never_had_one() {
     fs::write(&node.marker, "").unwrap();
     node.start(unreadable).unwrap();
 }
+
+/// The log has taken over the path at which the old release looks for its store.
+#[test]
+fn a_store_that_an_old_release_has_created_in_the_logs_directory_is_refused() {
+    let node = marked(true, |_| {});
+    fs::write(node.dir.join("notes"), "").unwrap();
+    node.start(store_of(1)).unwrap();
+    fs::write(node.dir.join("store"), "").unwrap();
+    let refused = node.start(store_of(1));
+    assert!(matches!(refused, Err(MigrationError::OldStoreInLog { .. })), "{refused:?}");
+}
