@@ -120,7 +120,8 @@ pub enum MigrationError {
         "cannot open {}: the old store that it replaced has other entries or another vote than \
          were copied, as after a rollback; if the node never reached its peers or clients on this \
          log, move the log away, delete {} if it exists, and start again; if it has not run on the \
-         old store since the migration, delete that store; otherwise replace this member",
+         old store since the migration, delete the old log's entries, vote and commit index, but \
+         not the state machine's data; otherwise replace this member",
         dir.display(), marker.display()
     )]
     OldStoreAhead {

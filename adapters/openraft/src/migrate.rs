@@ -55,6 +55,7 @@ impl<'a> Copier<'a> {
             last: state.last.or(state.purged),
             vote: state.vote.clone(),
             commit: state.committed.map(|id| id.index),
+            has_entries: state.last.is_some() && state.last != state.purged,
         };
         if !migration.note_source(group, Ok(stored))? {
             return Ok(None);

@@ -73,6 +73,7 @@ impl<'a, S: Storage> Source<'a, S> {
             last: term.map(|term| EntryId::new(index, term)),
             vote: (vote != [0, 0]).then(|| vote.map(u64::to_le_bytes).concat()),
             commit: Some(stored.commit).filter(|commit| *commit > 0),
+            has_entries: self.storage.first_index()?.max(1) <= index,
         })
     }
 

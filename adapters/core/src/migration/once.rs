@@ -215,7 +215,7 @@ impl Comparison {
         let log = &self.opened.0;
         if let (Some(record), Some(state)) = (&self.record, &self.migration.source) {
             // Many stores are created empty when they are opened after their deletion.
-            let is_unchanged = state.is_unused() || record.matches(log, state);
+            let is_unchanged = state.is_unused() || record.covers(log, state);
             return Ok(if is_unchanged { Relation::Continued } else { Relation::Diverged });
         }
         if self.migration.check_not_empty().is_err() {

@@ -30,11 +30,42 @@ pub struct StoreState {
     pub vote: Option<Vec<u8>>,
     /// The stored commit index.
     pub commit: Option<Index>,
+    /// Whether it holds an entry that is not compacted. This is not recorded.
+    pub has_entries: bool,
 }
 
 impl StoreState {
     pub(super) fn is_unused(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Whether this can be what deletions have left of `earlier`. A store that shares a database
+    /// with the state machine cannot be deleted as a whole.
+    fn is_remnant_of(&self, earlier: &Self) -> bool {
+        let is_covered =
+            |id: EntryId| earlier.last.is_some_and(|it| id.index <= it.index && id.term <= it.term);
+        !self.has_entries
+            && self.last.is_none_or(is_covered)
+            && (self.vote.is_none() || self.vote == earlier.vote)
+            && self.commit <= earlier.commit
+    }
+
+    /// The inverse of [`Self::describe`].
+    fn parse(text: &[u8], log: &Log) -> Option<Self> {
+        let text = str::from_utf8(text).ok()?;
+        let numbers = |label: &str, radix| -> Option<Vec<u64>> {
+            let line = text.lines().find_map(|line| line.strip_prefix(label))?;
+            line.split_whitespace().map(|it| u64::from_str_radix(it, radix).ok()).collect()
+        };
+        let last = match numbers("last entry", 10)?[..] {
+            [index, term, tag] => Some(EntryId { index, term, tag }),
+            _ => None,
+        };
+        let vote = numbers("vote", 16)?.into_iter().map(|byte| u8::try_from(byte).ok());
+        let vote = Some(vote.collect::<Option<Vec<u8>>>()?).filter(|vote| !vote.is_empty());
+        let commit = numbers("commit", 10)?.first().copied();
+        let state = Self { last, vote, commit, has_entries: false };
+        (state.describe(log) == text).then_some(state)
     }
 
     /// The record of this state. Later releases must produce the same text.
@@ -81,7 +112,9 @@ impl Record {
         }
     }
 
-    pub(super) fn matches(&self, log: &Log, state: &StoreState) -> bool {
+    /// Whether `state` is the recorded one, or a remnant of it.
+    pub(super) fn covers(&self, log: &Log, state: &StoreState) -> bool {
         self.0 == state.describe(log).as_bytes()
+            || StoreState::parse(&self.0, log).is_some_and(|it| state.is_remnant_of(&it))
     }
 }

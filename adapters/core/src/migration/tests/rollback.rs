@@ -87,13 +87,47 @@ fn a_store_is_compared_with_its_record_without_a_copy() {
     }
 }
 
+fn used_store() -> StoreState {
+    let (last, vote) = (Some(EntryId::new(9, 2)), Some(vec![2, 171]));
+    StoreState { last, vote, commit: Some(7), has_entries: true }
+}
+
+/// A node that was migrated from [`used_store`].
+fn migrated_from_used_store() -> Migrated {
+    let node = marked(true, |_| {});
+    let (log, _) = Log::open(&node.dir, options()).unwrap();
+    record::Record::write(&node.dir, &log, &used_store()).unwrap();
+    node
+}
+
+#[test]
+fn a_store_whose_entries_are_deleted_is_accepted_unless_it_has_anything_newer() {
+    let node = migrated_from_used_store();
+    let emptied = StoreState { last: None, has_entries: false, ..used_store() };
+    let compacted_to =
+        |index, term| StoreState { last: Some(EntryId::new(index, term)), ..emptied.clone() };
+    for (state, opens) in [
+        (emptied.clone(), true),
+        (StoreState { commit: None, ..emptied.clone() }, true),
+        (compacted_to(5, 1), true),
+        (StoreState { vote: None, commit: None, ..compacted_to(5, 1) }, true),
+        (StoreState { has_entries: true, ..compacted_to(5, 1) }, false),
+        (compacted_to(10, 2), false),
+        (compacted_to(5, 3), false),
+        (StoreState { vote: Some(vec![3, 171]), ..emptied.clone() }, false),
+        (StoreState { commit: Some(8), ..emptied.clone() }, false),
+    ] {
+        let result = node.start(|it| it.note_source(None, Ok(state.clone())).map(drop));
+        let is_refused = matches!(result, Err(MigrationError::OldStoreAhead { .. }));
+        assert_eq!((result.is_ok(), is_refused), (opens, !opens), "{state:?}: {result:?}");
+    }
+}
+
 #[test]
 fn the_text_of_a_record_is_stable() {
     let root = tempfile::tempdir().unwrap();
     let log = Log::create(root.path().join("log"), options()).unwrap();
-    let state =
-        StoreState { last: Some(EntryId::new(9, 2)), vote: Some(vec![2, 171]), commit: Some(7) };
-    record::Record::write(root.path(), &log, &state).unwrap();
+    record::Record::write(root.path(), &log, &used_store()).unwrap();
     let expected = format!("log {}\nlast entry 9 2 0\nvote 02 ab\ncommit 7\n", log.log_id());
     assert_eq!(fs::read_to_string(root.path().join("SOURCE")).unwrap(), expected);
 }
