@@ -128,6 +128,11 @@ pub(crate) fn has_later_vote<V, K: Codec<V>>(
     }
 }
 
+/// Encodes a stored vote again. A codec may read an earlier format than it writes.
+pub(crate) fn recode_vote<V, K: Codec<V>>(stored: &[u8]) -> Option<Vec<u8>> {
+    K::encode(&K::decode(stored).ok()?).ok()
+}
+
 /// Keeps only the message, because openraft's errors are not `Send` in single-threaded builds.
 pub(crate) fn source_error(error: impl ToString) -> MigrationError {
     MigrationError::from_source(error.to_string())

@@ -98,6 +98,16 @@ impl MigrateOnce {
         }
     }
 
+    /// For an adapter whose encoding of a vote can change: `recode` converts the vote that was
+    /// recorded at the migration to the encoding in which the old store's is reported now.
+    pub fn recode_vote(&mut self, recode: fn(&[u8]) -> Option<Vec<u8>>) {
+        if let Step::Compare(comparison) = &mut self.step
+            && let Some(record) = &mut comparison.record
+        {
+            record.recode_vote(&comparison.opened.0, recode);
+        }
+    }
+
     /// Returns the result of a copy that has panicked. An application may unwrap what an old store
     /// must have, but a comparison also runs on members that never had one.
     ///

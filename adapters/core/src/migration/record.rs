@@ -112,6 +112,15 @@ impl Record {
         }
     }
 
+    /// Converts the recorded vote, in memory only. It stays as it is if `recode` fails.
+    pub(super) fn recode_vote(&mut self, log: &Log, recode: fn(&[u8]) -> Option<Vec<u8>>) {
+        if let Some(state) = StoreState::parse(&self.0, log)
+            && let Some(vote) = state.vote.as_deref().and_then(recode)
+        {
+            self.0 = StoreState { vote: Some(vote), ..state }.describe(log).into_bytes();
+        }
+    }
+
     /// Whether `state` is the recorded one, or a remnant of it.
     pub(super) fn covers(&self, log: &Log, state: &StoreState) -> bool {
         self.0 == state.describe(log).as_bytes()

@@ -49,6 +49,7 @@ macro_rules! migration_methods {
             F: Future<Output = std::result::Result<S, E>>,
         {
             let mut once = MigrateOnce::begin(dir.as_ref(), options, old)?;
+            once.recode_vote($crate::migrate::recode_vote::<$vote, K>);
             let copy = async {
                 let Some(migration) = once.migration() else { return Ok(()) };
                 let mut source = open_old().await.map_err(source_error)?;

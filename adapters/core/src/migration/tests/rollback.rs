@@ -304,3 +304,15 @@ fn a_store_that_an_old_release_has_created_in_the_logs_directory_is_refused() {
     let refused = node.start(store_of(1));
     assert!(matches!(refused, Err(MigrationError::OldStoreInLog { .. })), "{refused:?}");
 }
+
+#[test]
+fn a_vote_in_another_encoding_is_compared_by_its_value() {
+    let node = migrated_from_used_store();
+    for (vote, opens) in [([171, 2], true), ([171, 3], false), ([2, 171], false)] {
+        let mut once = MigrateOnce::begin(&node.dir, options(), &node.old).unwrap();
+        once.recode_vote(|stored| Some(stored.iter().rev().copied().collect()));
+        let state = StoreState { vote: Some(vote.into()), ..used_store() };
+        once.migration().unwrap().note_source(None, Ok(state)).unwrap();
+        assert_eq!(once.finish().is_ok(), opens, "{vote:?}");
+    }
+}
