@@ -24,6 +24,8 @@ use crate::{
 const DESCRIBED_MAX: usize = 2;
 /// The only cause of damage that a [`Resolution`] can accept.
 const LOST_WRITES: &str = "it has lost synced writes";
+/// The condition under which a node may continue without some of its regions.
+const REJOIN: &str = "if each removed or missing replica will join its peers as a new member";
 
 /// An operator's decision about the damage that keeps a directory from opening. See
 /// [`Engine::resolve`](crate::Engine::resolve).
@@ -32,8 +34,9 @@ pub struct Resolution {
     /// Damaged regions to remove with all their entries and key-values. A Raft replica among them
     /// must join its peers as a new member. Regions that are not damaged are kept.
     pub discard: Vec<u64>,
-    /// Keeps the regions that are readable but have lost synced writes. They may lack entries and
-    /// have older values, including an older vote.
+    /// Keeps the regions that are readable but have lost synced writes, unless they are in
+    /// `discard`. They may lack entries and have older values, including an older vote. A
+    /// directory that may lack whole regions, such as a restored one, always needs this.
     pub accepts_loss: bool,
 }
 
@@ -143,7 +146,7 @@ impl Loader<'_> {
         let head = join_head(|slot| reader.meta(slot));
         let header = Header::decode(&head).map(|(header, _)| header);
         let id = header.and_then(|header| header.id).unwrap_or(key);
-        if self.is_unaccepted(loss) {
+        if self.is_unaccepted(id, loss) {
             self.add_damage(id, key, LOST_WRITES.to_owned());
         }
         // A second group for one region is damage, like a head that cannot be decoded.
@@ -153,7 +156,7 @@ impl Loader<'_> {
                 let why = "its group was not written by this release of hardlog-raft-engine, or \
                            has lost its first write";
                 self.add_damage(id, key, why.to_owned());
-            } else if !self.is_unaccepted(loss) {
+            } else if !self.is_unaccepted(id, loss) {
                 self.keys.spare.insert(key);
             }
             return None;
@@ -188,7 +191,7 @@ impl Loader<'_> {
             return Ok(());
         };
         // An older value, or another node's, can have the same digest as the lost one.
-        if self.is_unaccepted(companion.log.data_loss()) {
+        if self.is_unaccepted(id, companion.log.data_loss()) {
             self.add_damage(id, link.key, LOST_WRITES.to_owned());
         }
         region.lock().companion = Some(Box::new(companion));
@@ -202,28 +205,47 @@ impl Loader<'_> {
         self.damaged_groups.push(key);
     }
 
-    fn is_unaccepted(&self, loss: Option<DataLoss>) -> bool {
-        loss > Some(DataLoss::UnprovenTail) && !self.resolution.accepts_loss
+    fn is_unaccepted(&self, region: u64, loss: Option<DataLoss>) -> bool {
+        let is_kept = self.resolution.accepts_loss && !self.resolution.discard.contains(&region);
+        loss > Some(DataLoss::UnprovenTail) && !is_kept
+    }
+
+    /// The command that removes every damaged region, and after which the directory opens.
+    fn resolving_command(&self, dir: &str, may_lack_regions: bool) -> String {
+        let mut command = format!("hardlog-resolve {dir}");
+        if may_lack_regions || self.resolution.accepts_loss {
+            command.push_str(" --accept-loss");
+        }
+        // This includes those that are already to be discarded, or `--accept-loss` would keep them.
+        let ids: Vec<String> = self.damaged.keys().map(u64::to_string).collect();
+        if !ids.is_empty() {
+            let _ = write!(command, " --discard {}", ids.join(","));
+        }
+        command
     }
 
     /// Fails unless the configuration and the resolution cover everything that was found.
     fn check(&mut self, config: &Config) -> Result<()> {
         let dir = &config.dir;
         let refuse = |why: &str| Err(Error::Corruption(format!("cannot open {dir}: {why}")));
+        // The default log records the losses that no group can be named for.
+        let default_log = self.groups.default_log().map_err(Error::from_log);
+        let may_lack_regions =
+            default_log.as_ref().is_ok_and(|log| log.data_loss() > Some(DataLoss::UnprovenTail));
+        let command = self.resolving_command(dir, may_lack_regions);
         let mut unresolved = self.damaged.clone();
         unresolved.retain(|id, _| !self.resolution.discard.contains(id));
         if !unresolved.is_empty() {
-            return refuse(&describe(&unresolved, dir));
+            return refuse(&describe(&unresolved, dir, &command));
         }
-        // The default log records the losses that no group can be named for.
-        let default_log = self.groups.default_log().map_err(Error::from_log)?;
+        let default_log = default_log?;
         if !is_blank(&default_log.reader()) {
             return refuse("it holds a single log of another application; check the path");
         }
-        if self.is_unaccepted(default_log.data_loss()) {
+        if may_lack_regions && !self.resolution.accepts_loss {
             return refuse(&format!(
-                "it has lost synced writes, and may lack whole regions; replace the node, or run \
-                 `hardlog-resolve {dir} --accept-loss`"
+                "it has lost synced writes, and may lack whole regions and their votes; replace the \
+                 node, or, {REJOIN}, run `{command}`"
             ));
         }
         self.loss = self.loss.max(default_log.data_loss());
@@ -245,7 +267,7 @@ fn is_blank(reader: &LogReader) -> bool {
         && reader.metas().iter().all(|(_, _, value)| value.is_empty())
 }
 
-fn describe(damaged: &BTreeMap<u64, String>, dir: &str) -> String {
+fn describe(damaged: &BTreeMap<u64, String>, dir: &str, command: &str) -> String {
     let mut text = String::new();
     for (id, why) in damaged.iter().take(DESCRIBED_MAX) {
         let _ = write!(text, "region {id} is damaged: {why}; ");
@@ -263,10 +285,5 @@ fn describe(damaged: &BTreeMap<u64, String>, dir: &str) -> String {
     } else {
         let _ = write!(text, "run `wal-tool verify {dir}` and repair the log, or");
     }
-    let ids: Vec<String> = damaged.keys().map(u64::to_string).collect();
-    format!(
-        "{text} replace the node, or give up the damaged regions with `hardlog-resolve {dir} \
-         --discard {}`",
-        ids.join(",")
-    )
+    format!("{text} replace the node, or, {REJOIN}, give up the damaged regions with `{command}`")
 }

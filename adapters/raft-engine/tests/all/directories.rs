@@ -114,3 +114,33 @@ fn an_encrypted_log_stores_no_key_or_value_in_clear() {
     assert!(matches!(Engine::open(config(dir)), Err(Error::Other(_))));
     assert!(Model::read(&open().unwrap()) == expected);
 }
+
+#[test]
+fn the_command_in_the_error_of_a_restored_directory_keeps_no_old_vote() {
+    let cases: [(&[&str], &[u64]); 4] = [
+        (&[], &[]),
+        (&["--discard", "7"], &[]),
+        (&["--discard", "7,8"], &[]),
+        (&["--discard", "7", "--accept-loss"], &[8]),
+    ];
+    for (args, kept) in cases {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path();
+        let ops = [(7, put("vote", 1, 900)), (8, put("vote", 1, 20))];
+        Model::default().write(&Engine::open(config(dir)).unwrap(), &ops);
+        // This file marks a restored directory.
+        fs::write(dir.join("tmp/backup-copy"), "").unwrap();
+        let resolve = |args: &[&str]| {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_hardlog-resolve"));
+            String::from_utf8(command.arg(dir).args(args).output().unwrap().stderr).unwrap()
+        };
+        let error = resolve(args);
+        assert_eq!(error.is_empty(), !kept.is_empty(), "{error}");
+        if let Some((_, advice)) = error.rsplit_once(dir.to_str().unwrap()) {
+            assert!(error.contains("join its peers as a new member"), "{error}");
+            let advice: Vec<_> = advice.split('`').next().unwrap().split_whitespace().collect();
+            assert_eq!(resolve(&advice), "", "{error}");
+        }
+        assert_eq!(Engine::open(config(dir)).unwrap().raft_groups(), kept, "{args:?}");
+    }
+}
