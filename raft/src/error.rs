@@ -163,6 +163,22 @@ pub enum Error {
         /// The committed entry that contradicts it, or the end of the log.
         found: EntryId,
     },
+    /// This node is a founder without entries, and would protect the data less than another founder.
+    #[error(
+        "cannot found a cluster with node {peer}: this node would expose the data, because it lacks \
+         that node's {}. Start it with the same settings{}. To run it without them, remove it from \
+         the cluster and add it under a new id by force",
+        if *encryption { "encryption" } else { "passwords or other checks of clients" },
+        if *encryption { " and an empty directory" } else { "" }
+    )]
+    LacksSafeguards {
+        /// The other founder.
+        peer: NodeId,
+        /// Whether only that node's log is encrypted.
+        encryption: bool,
+        /// The [bits of the application](crate::NodeBuilder::safeguards) that this node lacks.
+        application: u32,
+    },
 }
 
 impl Error {

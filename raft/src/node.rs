@@ -311,7 +311,11 @@ impl Runner {
         for ((from, _), notice) in input.notices {
             self.on_notice(from, notice);
         }
+        self.check_founder_safeguards()?;
         for message in input.messages {
+            if self.may_precede_safeguards(&message) {
+                continue;
+            }
             if self.driver.has_write_backlog(self.config.unsaved_bytes_max) {
                 self.driver.pump(out)?;
                 self.dispatch_output(out);

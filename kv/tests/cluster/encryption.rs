@@ -239,6 +239,27 @@ fn a_node_without_the_clusters_key_or_passwords_is_added_only_by_force() {
 }
 
 #[test]
+fn a_founder_needs_the_clusters_password_until_it_has_entries() {
+    let (mut nodes, all) = (Nodes::new(3), [1, 2, 3]);
+    fs::write(nodes.path("admin"), "two").unwrap();
+    let password = "--admin-password-file admin";
+    [1, 2].into_iter().for_each(|id| nodes.start(id, &all, &format!("--create {password}")));
+    nodes.await_ready(1);
+    let mut command = nodes.program(&nodes.serve(3, &all, "--create"));
+    let output = fs::File::create(nodes.path("3.out")).unwrap();
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(output);
+    let mut node = ExtraNode(command.spawn().unwrap());
+    assert!(!until("the node to stop", || node.0.try_wait().unwrap()).success());
+    assert!(nodes.output(3).contains("lacks that node's passwords"), "{}", nodes.output(3));
+    // The second start is that of a member whose turn in a rolling restart has not come yet.
+    for flags in [password, ""] {
+        nodes.start(3, &all, flags);
+        nodes.await_ready(3);
+        nodes.stop(3);
+    }
+}
+
+#[test]
 fn the_master_key_is_rotated_with_a_rolling_restart() {
     let (mut nodes, all) = (Nodes::new(3), [1, 2, 3]);
     all.iter().for_each(|id| nodes.start(*id, &all, "--create --encryption-key-file old.key"));

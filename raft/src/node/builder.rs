@@ -45,7 +45,8 @@ impl NodeBuilder {
 
     /// Declares how the application protects this node's data, for example with a password. The
     /// application assigns the bits. A node that lacks a member's bit, or a member's encryption, is
-    /// added only by a [forced](super::ChangeRequest::force) change.
+    /// added only by a [forced](super::ChangeRequest::force) change. A founder that lacks one stops
+    /// before it stores its first entry.
     pub fn safeguards(self, safeguards: u32) -> Self {
         Self { safeguards, ..self }
     }

@@ -1,12 +1,15 @@
-//! Keeps a leader from adding a node that would protect the data less than the members do.
+//! Keeps a node from joining if it would protect the data less than the members do.
 //!
 //! Every node announces its [`Safeguards`] on each connection. A new node must be connected, and must
 //! have every safeguard that the leader has or that a member has announced to it. An earlier release
 //! announces nothing, and so cannot show that. A forced change is not checked.
 //!
-//! Members are never refused, because a safeguard is introduced with a rolling restart.
+//! No leader adds a founder, so that checks itself: until it has an entry, it stops if another founder
+//! announces a safeguard that it lacks.
+//!
+//! A member with entries is never refused, because a safeguard is introduced with a rolling restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hardlog::Index;
 
@@ -14,7 +17,8 @@ use super::Runner;
 use crate::{
     call::{AdminCall, AdminRequest},
     core::{Change, Refused},
-    message::NodeId,
+    error::Error,
+    message::{Body, Message, NodeId},
     transport::Safeguards,
 };
 
@@ -26,6 +30,8 @@ pub(super) struct SafeguardCheck {
     own: Safeguards,
     /// What each peer has announced on its latest connection.
     pub(super) announced: BTreeMap<NodeId, Safeguards>,
+    /// The peers whose announcements, if any, have reached this founder.
+    heard: BTreeSet<NodeId>,
     waiting: Option<Addition>,
 }
 
@@ -39,11 +45,48 @@ struct Addition {
 
 impl SafeguardCheck {
     pub(super) fn new(own: Safeguards) -> Self {
-        Self { own, announced: BTreeMap::new(), waiting: None }
+        Self { own, announced: BTreeMap::new(), heard: BTreeSet::new(), waiting: None }
     }
 }
 
 impl Runner {
+    /// A node that waits to be added has no members until it has an entry.
+    fn is_empty_founder(&self) -> bool {
+        let core = self.driver.core();
+        core.last_id().index == 0 && core.membership().members().contains_key(&core.id())
+    }
+
+    /// Fails if this node is a founder without entries, and lacks a safeguard of another founder.
+    pub(super) fn check_founder_safeguards(&self) -> Result<(), Error> {
+        if !self.is_empty_founder() {
+            return Ok(());
+        }
+        let SafeguardCheck { own, announced, .. } = &self.safeguards;
+        for &peer in self.driver.core().membership().members().keys() {
+            let Some(required) = announced.get(&peer) else { continue };
+            let encryption = required.encryption && !own.encryption;
+            let application = required.application & !own.application;
+            if encryption || application != 0 {
+                return Err(Error::LacksSafeguards { peer, encryption, application });
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether `message` must be dropped, because it may bring a founder its first data ahead of the
+    /// sender's announcement. Data has its own connections, and the leader sends it again. Any other
+    /// message follows the announcement, or shows that an earlier release makes none.
+    pub(super) fn may_precede_safeguards(&mut self, message: &Message) -> bool {
+        if !self.is_empty_founder() || self.safeguards.announced.contains_key(&message.from) {
+            return false;
+        }
+        if matches!(message.body, Body::Append { .. } | Body::Snapshot(_)) {
+            return !self.safeguards.heard.contains(&message.from);
+        }
+        self.safeguards.heard.insert(message.from);
+        false
+    }
+
     /// Passes a request to the driver. An addition must first pass the check.
     pub(super) fn check_safeguards(&mut self, request: AdminRequest) {
         match request {

@@ -46,9 +46,11 @@ fn encrypted(keys: &[u8]) -> Options {
 /// node 4 also compresses.
 fn mixed(snapshot_every_bytes: u64) -> Cluster {
     let compressed = Options::new().compression(true);
-    let logs = [Options::new(), compressed, encrypted(&[3]), encrypted(&[4]).compression(true)];
+    let logs = [Options::new(), compressed];
     let mut cluster = Cluster::with_logs(&logs, Config::production(), snapshot_every_bytes);
     cluster.repair = RepairConfig::default();
+    cluster.logs.extend([(3, encrypted(&[3])), (4, encrypted(&[4]).compression(true))]);
+    [3, 4].into_iter().for_each(|id| cluster.add_voter(id));
     let modes = [Mode::Plain, Mode::Compressed, Mode::Encrypted, Mode::Encrypted];
     assert!(cluster.statuses().map(|status| status.mode).eq(modes.map(Some)));
     cluster
@@ -260,6 +262,24 @@ fn a_plain_leader_adds_no_plain_node_once_a_member_is_encrypted() {
     until("the node is known to lack a key", || is_refused_with(lacks_key));
     cluster.shutdown(3);
     until("a stopped node proves nothing", || is_refused_with(Refused::SafeguardsUnknown(3)));
+}
+
+#[test]
+fn a_plain_founder_of_an_encrypted_cluster_stops_before_it_stores_an_entry() {
+    let logs = [encrypted(&[1]), encrypted(&[1]), Options::new()];
+    let mut cluster = Cluster::with_logs(&logs, Config::production(), NEVER);
+    // It starts together with the others, and then beside a running cluster.
+    for is_late in [false, true] {
+        if is_late {
+            cluster.restart(3);
+        }
+        let has_stopped = || cluster.status(3).error.is_some_and(|it| it.contains("encryption"));
+        until("the plain node stops", has_stopped);
+        assert_eq!(cluster.status(3).last, 0);
+        cluster.kill(3);
+        cluster.write(CANARY);
+        assert!(!has_canary(&cluster.dir(3)));
+    }
 }
 
 #[test]
