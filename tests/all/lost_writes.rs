@@ -317,6 +317,22 @@ fn the_writer_of_a_sealed_segment_notices_the_loss_too() {
 }
 
 #[test]
+fn a_read_from_the_batch_cache_does_not_vouch_for_the_file() {
+    let options = Options::new().segment_size(64 << 10).background(false);
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    log.append_commands(1, [payload(1)]).unwrap();
+    log.sync().unwrap();
+    overwrite(&fs, 1, &payload(1), &payload(u64::MAX));
+    for id in 2..=300 {
+        log.append_commands(1, [payload(id)]).unwrap();
+    }
+    log.sync().unwrap();
+    assert_eq!(log.at(1).unwrap().payload, payload(1), "the batch is cached");
+    assert!(log.at(1).ok().is_none_or(|entry| entry.payload == payload(1)));
+}
+
+#[test]
 fn a_slot_beside_a_cut_payload_is_not_used() {
     let options = Options::new().background(false).on_damage(OnDamage::Faulty);
     let fs = SimFs::new(1);

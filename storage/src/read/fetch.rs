@@ -140,7 +140,10 @@ impl PublishedLog {
             return self.read_payload(location.segment, payload);
         }
         let in_memory = self.in_memory(&location, index, version.seq, |region, run, batch| {
-            self.cache_locations(region, &location, run, index);
+            // A batch in the cache says nothing about the bytes in the file.
+            if batch.is_none() || location.segment.verified.contains(run.batch) {
+                self.cache_locations(region, &location, run, index);
+            }
             let payload = run.payload(index);
             match batch {
                 Some(batch) => {
