@@ -78,7 +78,6 @@ pub(crate) fn backup(
     link: Option<Linker<'_>>,
 ) -> Result<(), RepairError> {
     to.make_dirs().map_err(|e| Error::io("make directories in", to.root(), e))?;
-    mark_as_copy(to)?;
     let mut parts = files_in_copy_order(inventory);
     // Skip the files that an interrupted backup has already copied. Refuse to overwrite a file
     // that has the same name but other contents.
@@ -92,6 +91,8 @@ pub(crate) fn backup(
             }
         }
     }
+    // Only now is it certain that `to` is not another node's log.
+    mark_as_copy(to)?;
     let newest = inventory.segments.keys().next_back().map(|&id| segment_name(id));
     copy_in_order(to, parts, |mut part| {
         // Try to hard-link each file, and keep in `part` only the files that must be copied.

@@ -31,6 +31,10 @@ fn a_backup_is_refused_in_the_log_itself_and_in_a_directory_with_other_data() {
             "{refused:?}"
         );
     }
+    // Another node's log with the same file names must not become a backup.
+    let (fs, twin) = (log(5), log(6));
+    truncate(&fs, 2, &twin).unwrap_err();
+    assert_eq!(Log::open_on(Arc::new(twin), options()).unwrap().0.data_loss(), None);
 }
 
 #[test]
