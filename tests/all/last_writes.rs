@@ -152,7 +152,7 @@ fn write_last_batch(subject: &mut Subject) -> BatchHeader {
 }
 
 #[test]
-fn any_flipped_bit_of_the_last_batch_is_corruption() {
+fn no_flipped_bit_of_the_last_batch_is_taken_for_a_torn_write() {
     let variants = [(None, false), (Some(7), false), (None, true)];
     for (mode, (key, is_recycled)) in Mode::ALL.into_iter().flat_map(|m| variants.map(|v| (m, v))) {
         let mut subject = Subject::new(ModeOptions::new(mode, 1).apply(small()), key);
@@ -176,10 +176,19 @@ fn any_flipped_bit_of_the_last_batch_is_corruption() {
             let (fs, opened) = subject.after(flip);
             let what = format!("{mode}, {key:?}, recycled {is_recycled}, byte {}", at - last.at);
             let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
-            let proof = Some(Evidence::FlippedBit(at as u64));
+            let proof = Some(Evidence::FlippedBit {
+                offset: at as u64,
+                bit: u8::try_from(bit % 8).unwrap(),
+            });
             assert!(report.findings.iter().any(|it| it.evidence == proof), "{what}: {report}");
             assert!(!report.vote_maybe_lost(), "{what}: {report}");
             match opened {
+                // A torn write can leave the same there, so the open completes the batch.
+                log if is_recycled => {
+                    let (log, next) = (log.unwrap(), subject.log.next_log_index());
+                    assert_eq!(log.at(next - 2).unwrap(), subject.log.at(next - 2).unwrap());
+                    assert_eq!((log.next_log_index(), log.data_loss()), (next, None), "{what}");
+                }
                 Err(Error::Corrupt(_)) => assert_eq!(report.outcome(), Outcome::Damaged, "{what}"),
                 log => assert_eq!(log.unwrap().next_log_index(), subject.log.next_log_index()),
             }
@@ -241,4 +250,21 @@ fn the_loss_of_the_page_that_follows_a_quiet_period_is_noticed() {
             assert_eq!(report.outcome(), Outcome::Clean, "{report}");
         }
     }
+}
+
+#[test]
+fn the_loss_of_the_page_that_follows_a_periodic_marker_is_noticed() {
+    let mut subject = Subject::new(Options::new().segment_size(8 << 20), Some(7));
+    let marker_count = |it: &Subject| it.headers().iter().filter(|header| header.marker).count();
+    let before = marker_count(&subject);
+    for len in [1_100_000, 100].into_iter().cycle().take(6) {
+        if marker_count(&subject) == before {
+            subject.append(vec![1; len]);
+        }
+    }
+    assert_eq!(marker_count(&subject), before + 1);
+    subject.append(b"synced".to_vec());
+    let page = (evidence::end_of_log(&subject.fs) / PAGE * PAGE) as u64;
+    let (_, log) = subject.after(|fs, name| fs.zero(Dir::Root, name, page..page + PAGE as u64));
+    assert_eq!(log.unwrap().data_loss(), Some(DataLoss::UnprovenTail));
 }

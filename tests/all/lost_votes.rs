@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use hardlog::{
     Batch, Class, DataLoss, Error, Groups, HardState, Log, Options, backup,
+    error::GroupError,
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
@@ -88,6 +89,17 @@ fn a_vote_or_a_promise_fails_until_the_loss_is_acknowledged() {
         log.save_vote(5, 3).unwrap();
         log.close().unwrap();
         assert_eq!(open(&fs, key).unwrap().data_loss(), None);
+    }
+}
+
+/// The key may be that of a group which was added, and voted, in the part that is lost.
+#[test]
+fn no_group_is_added_until_the_loss_is_acknowledged() {
+    for fs in copies(Some(7)) {
+        let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
+        assert!(matches!(groups.add(8), Err(Error::Group { key: 8, why: GroupError::MaybeLost })));
+        groups.default_log().unwrap().acknowledge_loss().unwrap();
+        groups.add(8).unwrap().save_vote(5, 3).unwrap();
     }
 }
 

@@ -65,8 +65,8 @@ pub(crate) struct AssessedLog {
     pub(crate) lost_in: Option<SegmentId>,
     /// The first index is only inferred, and a lost batch may have held the entries before it.
     pub(crate) may_lack_first_entries: bool,
-    /// The group may have lost a batch that an index file describes.
-    pub(crate) has_indexed_loss: bool,
+    /// The newest segment in which the group may have lost a batch that an index file describes.
+    pub(crate) indexed_loss_in: Option<SegmentId>,
     /// A synced batch of the newest segment is lost, and nothing shows whether it was this group's.
     pub(crate) may_be_in_gap: bool,
     /// Set if the ledger locates the entries in preserved files instead of the current segments.
@@ -107,7 +107,7 @@ impl HiddenHardState {
     /// A batch that changes the hard state and the marker that repeats it are written together but
     /// never share a page. Damage confined to one page therefore destroys at most one of the two.
     pub(super) fn may_be_in(gap: &Gap) -> bool {
-        if matches!(gap.evidence, Evidence::FlippedBit(_)) {
+        if matches!(gap.evidence, Evidence::FlippedBit { .. }) {
             return false;
         }
         // Without a later valid header, the extent is unknown: the file may have been truncated.
@@ -403,7 +403,7 @@ impl AssessedLog {
 
     /// Marks the entries that the lost batches of `segment` appended as missing, after its replay.
     pub(super) fn apply_indexed_loss(&mut self, segment: SegmentId, loss: &IndexedLoss) {
-        self.has_indexed_loss = true;
+        self.indexed_loss_in = self.indexed_loss_in.max(Some(segment));
         for range in loss.entries().filter(|range| !range.is_empty()) {
             self.ledger.widen_to_lost(range, !self.has_state());
         }

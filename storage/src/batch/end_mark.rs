@@ -64,7 +64,7 @@ pub(crate) const fn untouched_from(end: u64) -> u64 {
     (end + END_TRAILER_LEN as u64).next_multiple_of(PAGE)
 }
 
-/// The byte after the zero header, in the padding before a marker that is written alone.
+/// The byte after the zero header, in the padding before a marker that no hard state calls for.
 ///
 /// Later batches share the marker's page. If that page is lost, the tag shows that the file did not
 /// end before it. See "Markers" in `docs/format.md`.

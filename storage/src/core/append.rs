@@ -24,6 +24,8 @@ const STRIDE: u64 = 1 << 20;
 pub(crate) struct NewBatch {
     pub(crate) bytes: EncodedBatch,
     pub(crate) marker: Option<Vec<u8>>,
+    /// Whether the batch changes no hard state, so that only a tag shows that it has a marker.
+    pub(crate) needs_tag: bool,
     /// Whether the disk should start to write it while the caller publishes it.
     pub(crate) starts_writeback: bool,
 }
@@ -50,12 +52,12 @@ impl Core {
         batch: NewBatch,
         undo: impl FnOnce(&Arc<Segment>) -> UndoRecords,
     ) -> Result<Appended> {
-        let NewBatch { bytes, marker, starts_writeback } = batch;
+        let NewBatch { bytes, marker, needs_tag, starts_writeback } = batch;
         let len = bytes.len();
         // A staged rotation copies the markers too.
         let marker_copy = if writer.staged_tail.is_some() { marker.clone() } else { None };
         let WrittenBatch { segment, offset, end, seq, bytes } =
-            writer.stream.append(bytes, marker)?;
+            writer.stream.append(bytes, marker, needs_tag)?;
         if starts_writeback {
             writer.stream.write_back_all();
         }

@@ -81,6 +81,7 @@ impl Error {
                 GroupError::Exists => ErrorKind::AlreadyExists,
                 GroupError::Unknown => ErrorKind::NotFound,
                 GroupError::InUse => ErrorKind::ResourceBusy,
+                GroupError::MaybeLost => ErrorKind::InvalidInput,
             },
             Self::NewerFormat { .. } => ErrorKind::Unsupported,
         }

@@ -32,6 +32,12 @@ pub enum GroupError {
     /// A handle to the group's log already exists.
     #[error("its log is in use; drop the existing handle first")]
     InUse,
+    /// The directory [may have lost a vote](crate::DataLoss::Vote), and with it a group of this key.
+    #[error(
+        "may have existed and voted in writes that this directory has lost; if it joins its peers \
+         as a new member, first call acknowledge_loss on the default log"
+    )]
+    MaybeLost,
 }
 
 /// Why a batch or a received snapshot is invalid.
@@ -268,10 +274,14 @@ pub enum Evidence {
     /// The sector at this offset cannot be read, which no torn write causes.
     #[error("the sector at offset {0:#x} cannot be read, and may have held synced data")]
     Unreadable(u64),
-    /// The write is complete except for one bit of the byte at this offset. A torn write lacks
-    /// whole sectors.
-    #[error("only one bit is wrong, at offset {0:#x}, so the write was not torn")]
-    FlippedBit(u64),
+    /// The write is complete except for one bit. A torn write lacks whole sectors.
+    #[error("the write is complete except for bit {bit} at offset {offset:#x}")]
+    FlippedBit {
+        /// The offset of the byte.
+        offset: u64,
+        /// The number of the bit; 0 is the least significant.
+        bit: u8,
+    },
 }
 
 impl Evidence {

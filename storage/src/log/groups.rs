@@ -29,6 +29,7 @@ use crate::{
     error::{Damage, Error, GroupError, InvalidBatch, Result},
     fs::{Dir, Fs, disk::DiskFs},
     group::{GroupEntry, Version},
+    hard_state::data_loss::DataLoss,
     layout::SegmentId,
     open::{self, report::RecoveryReport},
     options::{OnDamage, Options},
@@ -157,8 +158,8 @@ impl Groups {
     /// Adding the first group switches to a disk format that 0.1.0 at `8a02f55` cannot read.
     ///
     /// # Errors
-    /// `Group` if the key exists, or `Corrupt` if it belongs to a corrupt group. After `Full`, `Io`
-    /// or `Poisoned`, the group may or may not exist.
+    /// `Group` if the key exists or [may be lost](GroupError::MaybeLost), or `Corrupt` if it belongs
+    /// to a corrupt group. After `Full`, `Io` or `Poisoned`, the group may or may not exist.
     pub fn add(&self, key: u64) -> Result<Log> {
         self.add_all([key]).map(|mut logs| logs.remove(0))
     }
@@ -234,6 +235,11 @@ impl Groups {
             return Ok(None);
         }
         let wal = self.engine.wal();
+        let default_log =
+            wal.writer().groups.log(0).filter(|log| log.corruption.is_none()).cloned();
+        if default_log.is_some_and(|log| log.version().state.loss == Some(DataLoss::Vote)) {
+            return Err(Error::Group { key: keys[0], why: GroupError::MaybeLost });
+        }
         let format = wal.writer().format();
         if format != Format::Groups {
             // Only this step has to wait for a running sync.

@@ -20,6 +20,7 @@ mod commit;
 mod damage;
 mod early_replay;
 mod faulty;
+mod flipped;
 mod index_builders;
 pub(crate) mod keys;
 pub(crate) mod outline;
@@ -208,7 +209,7 @@ fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     found
 }
 
-/// The result of the read-only phase of recovery.
+/// The result of the first phase of recovery, which changes nothing but a [`flipped`] bit.
 struct Diagnosis {
     codec: Codec,
     /// The sealed segments that the logs need, newest first.
@@ -349,7 +350,14 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let inventory = inventory(fs)?;
     let (found, codec) = open_newest(fs, &inventory, options)?;
     let header = found.header;
-    let (mut outline, early) = read_newest(shared, &inventory, &found, options)?;
+    let (mut outline, mut early) = read_newest(shared, &inventory, &found, options)?;
+    let mut corrected = 0;
+    while let Some((at, bit)) = outline.flipped_bit.filter(|it| header.recycled && it.0 > corrected)
+    {
+        flipped::correct(fs, &found, at, bit)?;
+        corrected = at;
+        (outline, early) = read_newest(shared, &inventory, &found, options)?;
+    }
     let mut damage = Damage::new(fs, &inventory, &codec, options);
     damage.assess_if(outline.condition != Condition::Intact)?;
     if outline.condition == Condition::LostChanges {

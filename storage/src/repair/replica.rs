@@ -85,6 +85,9 @@ struct Agreement {
     first_equal_suspect: Option<Index>,
     /// A suspect entry without a term is not shown to equal the replica's.
     has_different: bool,
+    /// The first of those that is shown to differ, with the local CRC and the replica's.
+    first_difference: Option<(Index, [u32; 2])>,
+    has_equal: bool,
     /// The number of entries that count as equal by their ids, although their payloads differ.
     differing_entries: u64,
 }
@@ -366,7 +369,14 @@ fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<Agree
         copies.nth(count - 1);
         at = last + 1;
     }
-    Ok(agreement)
+    // A lost batch may have replaced committed indexes, but nothing shows that it did.
+    let committed = local.log.commit().min(replica.log.commit());
+    match agreement.first_difference {
+        Some((index, crcs)) if index <= committed && !agreement.has_equal => {
+            Err(payload_conflict(local, replica, index, crcs).into())
+        }
+        _ => Ok(agreement),
+    }
 }
 
 impl Agreement {
@@ -391,19 +401,12 @@ impl Agreement {
         let is_equal = |it: &&Comparison| id_decides || matches!(it, Comparison::Equal);
         let equal_count = compared.iter().take_while(is_equal).count();
         let end = first + equal_count as u64;
-        if let Some(&Comparison::Different(crcs)) = compared.get(equal_count)
-            && !may_differ
-        {
-            // A checksum would reveal a short payload of an encrypted log.
-            let modes = [local, replica].map(|log| log.store.codec.mode());
-            let [ours, theirs] = match modes.contains(&Mode::Encrypted) {
-                _ if crcs[0] == crcs[1] => {
-                    ["of another content", "of one content"].map(str::to_owned)
-                }
-                true => ["of another checksum", "of one checksum"].map(str::to_owned),
-                false => crcs.map(|crc| format!("of checksum {crc:08x}")),
-            };
-            return Err(Refusal::ReplicaConflicts { index: end, ours, theirs }.into());
+        self.has_equal |= equal_count > 0;
+        if let Some(&Comparison::Different(crcs)) = compared.get(equal_count) {
+            if !may_differ {
+                return Err(payload_conflict(local, replica, end, crcs).into());
+            }
+            self.first_difference.get_or_insert((end, crcs));
         }
         if end > first && !is_suspect {
             self.last_equal = Some(end - 1);
@@ -413,6 +416,23 @@ impl Agreement {
         self.has_different |= may_differ && indexes.contains(&end);
         Ok(())
     }
+}
+
+/// Returns the refusal for two payloads of one id, with the local CRC and the replica's.
+fn payload_conflict(
+    local: LogSource<'_>,
+    replica: LogSource<'_>,
+    index: Index,
+    crcs: [u32; 2],
+) -> Refusal {
+    // A checksum would reveal a short payload of an encrypted log.
+    let modes = [local, replica].map(|log| log.store.codec.mode());
+    let [ours, theirs] = match modes.contains(&Mode::Encrypted) {
+        _ if crcs[0] == crcs[1] => ["of another content", "of one content"].map(str::to_owned),
+        true => ["of another checksum", "of one checksum"].map(str::to_owned),
+        false => crcs.map(|crc| format!("of checksum {crc:08x}")),
+    };
+    Refusal::ReplicaConflicts { index, ours, theirs }
 }
 
 /// How the two payloads of one id are shown to relate.

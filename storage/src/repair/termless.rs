@@ -42,7 +42,8 @@ pub(super) fn identified_payloads(
 /// Returns whether the replica is a backup that includes all lost batches, and has the entry `index` as
 /// it was after them.
 pub(super) fn has_lost_batches(local: LogSource<'_>, replica: LogSource<'_>, index: Index) -> bool {
-    let segments = local.log.lost_in.and_then(|id| segment_in_both(local, replica, id));
+    let newest = local.log.lost_in.max(local.log.indexed_loss_in);
+    let segments = newest.and_then(|id| segment_in_both(local, replica, id));
     segments.is_some_and(|(ours, theirs)| {
         let mut starts = [local, replica].into_iter().filter_map(|log| start_of(log, index));
         ours.end <= theirs.end && starts.all(|start| start.segment <= ours.header.id)

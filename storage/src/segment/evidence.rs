@@ -123,7 +123,7 @@ impl SegmentFile {
             }),
             Row::Zeros => Evidence::Chain,
             Row::Otherwise => match flipped {
-                Some(bit) => Evidence::FlippedBit(bit.offset),
+                Some(FlippedBit { offset, bit, .. }) => Evidence::FlippedBit { offset, bit },
                 None => unreadable.start().map_or(Evidence::Chain, Evidence::Unreadable),
             },
         };

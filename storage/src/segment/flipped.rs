@@ -19,6 +19,8 @@ use crate::{
 pub(crate) struct FlippedBit {
     /// The offset of its byte.
     pub(crate) offset: u64,
+    /// Its number in that byte.
+    pub(crate) bit: u8,
     /// The batch as it was written, or `None` if the bit is in a marker or the zero header before it.
     pub(crate) batch: Option<FoundBatch>,
 }
@@ -39,8 +41,9 @@ impl SegmentFile {
         let start = match header.iter().map(|byte| byte.count_ones()).sum() {
             0u32 => marker_offset(valid_end),
             1 => {
-                let at = header.iter().take_while(|byte| **byte == 0).count() as u64;
-                return Ok(Some(FlippedBit { offset: valid_end + at, batch: None }));
+                let at = header.iter().take_while(|byte| **byte == 0).count();
+                let bit = header[at].trailing_zeros().to_le_bytes()[0];
+                return Ok(Some(FlippedBit { offset: valid_end + at as u64, bit, batch: None }));
             }
             _ => valid_end,
         };
@@ -58,7 +61,8 @@ impl SegmentFile {
             let offset = start + bit as u64 / 8;
             let batch = Some(found).filter(|at| !at.header.is_marker());
             let is_torn = self.may_be_unwritten(start, offset)?;
-            return Ok((!is_torn).then_some(FlippedBit { offset, batch }));
+            let bit = (bit % 8).to_le_bytes()[0];
+            return Ok((!is_torn).then_some(FlippedBit { offset, bit, batch }));
         }
         Ok(None)
     }

@@ -218,6 +218,7 @@ impl Stream {
         &mut self,
         mut bytes: EncodedBatch,
         marker: Option<Vec<u8>>,
+        needs_tag: bool,
     ) -> Result<WrittenBatch> {
         let segment = self.active().id();
         let offset = self.offsets.end();
@@ -234,6 +235,10 @@ impl Stream {
             // Pad, so that no later write touches the block that holds the hard state.
             pad_to_block(&mut marker, at, self.offsets.block());
             self.stamp(&mut marker, at, seq, Stamp::Marker);
+            if needs_tag && tag_offset(end).is_some() {
+                bytes.fill_to(len + BATCH_HEADER_LEN);
+                bytes.extend(&[MARKER_TAG]);
+            }
             bytes.fill_to(usize::try_from(at - offset).expect("within a segment"));
             bytes.extend(&marker);
             last = at + marker.len() as u64;

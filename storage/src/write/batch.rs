@@ -100,12 +100,15 @@ impl<'a> BatchWrite<'a> {
             let seq = writer.stream.offsets().seq() + 1;
             self.link(bytes.prefix_mut(), seq, |at| effect_at(at).before);
         }
+        let needs_tag = is_marked && !(0..=others.len()).any(|at| effect_at(at).changes_hard_state);
         // An early writeback includes a partly filled page. If another batch dirties that again, the
         // sync has to wait for the writeback before it can start its own, which takes twice as long.
         let starts_writeback =
             self.logs.len() >= OVERLAP_GROUPS_MIN && writer.stream.expects_sole_batch();
-        let appended =
-            core.append(writer, NewBatch { bytes, marker, starts_writeback }, |active| {
+        let appended = core.append(
+            writer,
+            NewBatch { bytes, marker, needs_tag, starts_writeback },
+            |active| {
                 let undo =
                     |at: usize| (self.parts[at].number, self.undo(at, active, effect_at(at)));
                 if others.is_empty() {
@@ -113,7 +116,8 @@ impl<'a> BatchWrite<'a> {
                 } else {
                     UndoRecords::Many(collect_prefetched((0..self.logs.len()).map(undo)))
                 }
-            })?;
+            },
+        )?;
         let Appended { seq, offset, .. } = appended;
         writer.space.record_state_growth(&mut writer.stream, growth);
         self.logs[1..].iter().for_each(|log| writer.groups.prefetch_writer(log));

@@ -131,7 +131,7 @@ fn later_damage_to_the_last_preserved_batch_is_lost_synced_data() {
         if is_later {
             let mut preserved = fs.names(Dir::Quarantine).into_iter();
             let name = preserved.find(|name| name.starts_with(&format!("{newest}.at-"))).unwrap();
-            fs.flip_bit(Dir::Quarantine, &name, payload, 3);
+            fs.zero(Dir::Quarantine, &name, payload..payload + 4);
         }
         let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
         losses::repair(&fs, request.for_group(None));

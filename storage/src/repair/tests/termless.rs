@@ -128,3 +128,44 @@ fn peers_are_not_asked_for_entries_that_only_a_term_of_zero_identifies() {
     let error = Log::examine_on(Arc::new(fs), Arc::new(SimFs::new(5)), options()).unwrap_err();
     assert!(error.to_string().contains("cannot be repaired from peers"), "{error}");
 }
+
+/// Returns a log with a batch of five entries and one of `count` more, and where the second is.
+fn two_batches(seed: u64, payload: &str, count: u64) -> (SimFs, Log, (String, u64)) {
+    let fs = SimFs::new(seed);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.append_commands(0, vec![payload.to_owned(); 5]).unwrap();
+    let second = position(&log);
+    log.append_commands(0, (0..count).map(|_| payload.repeat(100))).unwrap();
+    log.sync().unwrap();
+    (fs, log, second)
+}
+
+#[test]
+fn a_replica_that_shares_no_committed_payload_is_refused() {
+    let [(fs, (file, offset)), (foreign, _)] =
+        [(1, "ours"), (2, "theirs")].map(|(seed, payload)| {
+            let (fs, mut log, second) = two_batches(seed, payload, 3);
+            let state = crate::HardState { commit: 8, ..log.hard_state() };
+            log.write(crate::Batch::new().save_hard_state(state)).unwrap();
+            log.close().unwrap();
+            (fs, second)
+        });
+    fs.zero(Dir::Root, &file, offset..offset + 40);
+    let plan = RepairOptions { replica: Some(&foreign), ..RepairOptions::default() };
+    let refused = plan.for_group(None).plan(&fs);
+    assert!(matches!(refused, Err(RepairError::Refused(Refusal::ReplicaConflicts { .. }))));
+}
+
+#[test]
+fn a_backup_restores_a_lost_batch_that_the_index_file_describes() {
+    let (fs, mut log, (file, offset)) = two_batches(1, "ours", 30);
+    log.rotate_now().unwrap();
+    log.close().unwrap();
+    let backup = fs.kill_image();
+    fs.zero(Dir::Root, &file, offset..offset + 40);
+    let request = RepairOptions { replica: Some(&backup), ..RepairOptions::default() };
+    repair(&fs, request.for_group(None));
+    let log = open(&fs, None);
+    assert_eq!(log.last_log_index(), Some(35));
+    assert_eq!(log.at(35).unwrap().payload, "ours".repeat(100));
+}

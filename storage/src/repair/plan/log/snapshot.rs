@@ -172,7 +172,7 @@ impl LogPlanner<'_> {
         // Unless a batch is lost, the log itself shows that it never marked the file.
         let is_cut_short = self.is_cut_short();
         let may_be_marked =
-            is_cut_short || log.slots_doubtful || log.has_indexed_loss || !log.has_state();
+            is_cut_short || log.slots_doubtful || log.indexed_loss_in.is_some() || !log.has_state();
         let state = &log.ledger.state;
         let may_be_cut_off = is_cut_short && id.index >= state.next && id.term >= state.last_term();
         (may_be_cut_off || log.ledger.may_have_held(id))

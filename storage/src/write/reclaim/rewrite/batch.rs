@@ -170,7 +170,7 @@ impl RewriteBatch {
                 .poison("a batch of rewritten entries is malformed".to_owned()));
         };
         let len = bytes.len() as u64;
-        let batch = NewBatch { bytes, marker: None, starts_writeback: false };
+        let batch = NewBatch { bytes, marker: None, needs_tag: false, starts_writeback: false };
         let appended = core.append(&mut writer, batch, |active| {
             let before = |log: &PublishedLog| Undo::Version(Arc::clone(&log.newest_in(active)));
             items.iter().map(|item| (item.log.number, before(&item.log))).collect()
