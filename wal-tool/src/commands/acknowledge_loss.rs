@@ -13,6 +13,7 @@ use std::{
 
 use hardlog::{
     DataLoss, MasterKey,
+    backup::location,
     fs::disk::DiskFs,
     inspect::{Code, Finding, Severity, SnapshotReport, Summary, VerifyOptions, VerifyReport},
     repair::{Refusal, acknowledge_losses},
@@ -103,6 +104,10 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 /// Fails if the selected logs need a repair, or if their application has its own procedure.
 fn check(report: &VerifyReport, args: &Args) -> Result<(), Failure> {
     let because = |why: &str| format!("cannot acknowledge a loss in {}: {why}", args.dir.display());
+    if location::backup_dir(&args.dir) != args.dir {
+        let why = "it is part of a backup, which must not change; run wal-tool restore first";
+        return Err(Failure::Refused(because(why)));
+    }
     let needs_repair = |it: &Finding| {
         // An application whose state is on disk may trim past its snapshot.
         let is_damage = it.severity == Severity::Error && it.code != Code::W504;
@@ -124,7 +129,8 @@ fn check(report: &VerifyReport, args: &Args) -> Result<(), Failure> {
         return Err(Failure::Damaged(because(&why)));
     }
     let why = if report.is_raft_node() {
-        &format!("it is a log of hardlog-raft. {}", advice::rescue(report, &args.dir))
+        let (when, command) = advice::rescue(report, &args.dir);
+        &format!("it is a log of hardlog-raft. {when} {command}")
     } else if advice::has_regions(&args.dir) {
         advice::RESOLVE_FIRST
     } else {

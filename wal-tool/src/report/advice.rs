@@ -7,6 +7,7 @@ use std::{io, path::Path};
 
 use hardlog::{
     DataLoss,
+    backup::location,
     fs::LockState,
     inspect::{Advice, Code, Finding, OnlyCopyStep, Outcome, Severity, Summary, VerifyReport},
     layout::RAFT_ENGINE_MARKER,
@@ -29,14 +30,16 @@ const WITH_LOSS: &str = "OPENS WITH A LOSS";
 
 const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes and entries, so it \
     refuses to vote. If a majority of the nodes survives, add a node with a new id instead. \
-    Otherwise stop all other nodes for good, and treat this as the only copy.";
+    Otherwise stop all other nodes for good, and treat this as the only copy. Under openraft or \
+    raft-rs, restore this same backup for every member, and never mix backups.";
 
 /// hardlog-raft-engine cannot keep a region from voting, so it refuses the whole directory.
 pub(crate) const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while a region is corrupt or has \
     lost writes. Run hardlog-resolve DIR, which names those regions and the choices.";
 
-/// hardlog-raft keeps its own record of a loss, and knows its voters.
-pub(crate) fn rescue(report: &VerifyReport, dir: &Path) -> String {
+/// Returns when a log of hardlog-raft needs a rescue, and the command for it. That library keeps its
+/// own record of a loss, and knows its voters.
+pub(crate) fn rescue(report: &VerifyReport, dir: &Path) -> (String, String) {
     let when = match report.vote_maybe_lost() || report.is_backup_copy {
         true => "If this is the only node, or the other voters are permanently lost",
         false => {
@@ -44,10 +47,10 @@ pub(crate) fn rescue(report: &VerifyReport, dir: &Path) -> String {
              permanently lost"
         }
     };
-    let dir = next::shell_quote(dir);
-    format!(
-        "{when}, run hardlog-kv rescue --dir {dir}, or use hardlog_raft::rescue::Rescue in your own \
-         service."
+    let key = if report.key_id.is_some() { " --encryption-key-file KEY-FILE" } else { "" };
+    (
+        format!("{when}, use hardlog_raft::rescue::Rescue in your own service, or run"),
+        format!("hardlog-kv rescue --dir {}{key}", next::shell_quote(dir)),
     )
 }
 
@@ -163,9 +166,22 @@ pub(crate) fn print(
 
 /// Prints the way on for a log that has no replica.
 fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
+    let backup = location::backup_dir(dir);
     let (text, command) = match report.only_copy_step() {
         None => return Ok(()),
-        Some(OnlyCopyStep::Rescue) => return out.paragraph("  ", &rescue(report, dir)),
+        Some(OnlyCopyStep::Rescue | OnlyCopyStep::Acknowledge) if backup != dir => (
+            "restore it, and verify the new directory",
+            format!("wal-tool restore {} NEW-DIR", next::shell_quote(&backup)),
+        ),
+        Some(OnlyCopyStep::Rescue) => {
+            let (when, command) = rescue(report, dir);
+            out.paragraph("  ", &format!("{when}:"))?;
+            return out.line(&format!("    {command}"));
+        }
+        // The slots show which application owns the log.
+        Some(OnlyCopyStep::Acknowledge) if report.unauthenticated && report.groups.is_empty() => {
+            ("this shows the next step", next::with_key("verify", dir, GroupSelector::default()))
+        }
         Some(OnlyCopyStep::Acknowledge) if has_regions(dir) && report.is_backup_copy => (
             "accept the loss to use it",
             format!("hardlog-resolve {} --accept-loss", next::shell_quote(dir)),

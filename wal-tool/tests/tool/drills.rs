@@ -82,6 +82,10 @@ fn a_restored_log_votes_only_after_the_step_that_the_tool_prints() {
         assert_eq!(json(home, command)["advice"], "backup copy");
     }
     assert_eq!(json(home, "verify log")["advice"], "start");
+    // The backup itself must stay as it is.
+    assert!(output_of(home, "verify backup").contains("wal-tool restore backup NEW-DIR"));
+    let refused = tool(home, "acknowledge-loss backup/log");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("part of a backup"), "{refused:?}");
     let vote = |dir: &str| Log::open(home.join(dir), logs::options())?.0.save_vote(99, 1);
     assert!(vote("second").is_err());
     assert_eq!(json(home, "verify second")["advice"], "replace");
