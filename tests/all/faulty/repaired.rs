@@ -11,7 +11,9 @@ use hardlog::{
         sim::{EIO, Model, Rng},
     },
     inspect::{LiveEntries, LiveItem},
-    repair::{ApplyOptions, GroupOutcome, RepairOptions, apply, plan, retry_reads},
+    repair::{
+        ApplyOptions, GroupOutcome, RepairOptions, acknowledge_losses, apply, plan, retry_reads,
+    },
 };
 
 use super::*;
@@ -172,6 +174,7 @@ fn assert_tools_agree(fs: &SimFs, key: Option<u64>, what: &str) {
     };
     LiveEntries::of_group(&copy, key).unwrap().entries(&copy, 1..=9, &mut collect).unwrap();
     assert!(entries.into_iter().eq((1..=9).map(entry)), "{what}");
+    acknowledge_losses(Arc::new(copy.clone()), &options(), &[key]).unwrap();
     assert_repaired(&copy, key);
 
     let report = verify(fs, VerifyOptions::new(), &mut |_| {}).unwrap();

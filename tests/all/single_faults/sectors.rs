@@ -122,7 +122,9 @@ fn a_bad_sector_in_unused_space_costs_nothing() {
             let fs = written.with_bad_sector(offset, 4 * PAGE, reads);
             let copy = SimFs::new(2);
             backup::backup(&fs, &copy, &mut |_| {}).unwrap();
-            written.assert_nothing_dropped(&written.open(&copy, OnDamage::Refuse).unwrap().0);
+            let (mut restored, _) = written.open(&copy, OnDamage::Refuse).unwrap();
+            restored.acknowledge_loss().unwrap(); // A backup lacks all later votes.
+            written.assert_nothing_dropped(&restored);
             let (log, report) = written.open(&fs, OnDamage::Refuse).unwrap();
             written.assert_nothing_dropped(&log);
             assert_eq!(report.reused_file, is_recycled);

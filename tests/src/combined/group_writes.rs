@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use hardlog::{Class, Error};
+use hardlog::{Class, Error, error::GroupError};
 
 use super::{Check, config::Step, waits::encoded_len, workload, world::World};
 use crate::{
@@ -103,6 +103,9 @@ impl World {
             true => groups.add_all(keys.iter().copied()).map(drop),
             false => groups.add_unsynced(keys.iter().copied()),
         };
+        if matches!(result, Err(Error::Group { why: GroupError::MaybeLost, .. })) {
+            return self.check_lost_vote([None]);
+        }
         let mut after = self.history.state().clone();
         after.extend(keys.iter().map(|key| (Some(*key), Arc::new(View::new(1)))));
         if self.record_groups(after, result)? && syncs {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hardlog::{
+    DataLoss,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{self, VerifyOptions},
 };
@@ -40,6 +41,9 @@ impl World {
     fn vote_four_times(&mut self) -> Check {
         for round in 1..=4 {
             for key in self.keys() {
+                if self.store().log(key).data_loss() == Some(DataLoss::Vote) {
+                    continue; // It refuses to vote on any disk.
+                }
                 let view = self.view(key);
                 let vote = workload::vote(&mut self.random, &view);
                 ensure!(self.write(key, vec![vote])?, "vote {round} of group {key:?} was refused");

@@ -1,6 +1,6 @@
 //! The steps that write to one log.
 
-use hardlog::{Entry, Error, Ticket, error::InvalidBatch};
+use hardlog::{DataLoss, Entry, Error, Ticket, error::InvalidBatch, hard_state::HardStateError};
 
 use super::{
     Check,
@@ -63,6 +63,9 @@ impl World {
         batch: &[(Key, Vec<Op>)],
         result: Result<Ticket, Error>,
     ) -> Check<bool> {
+        if matches!(result, Err(Error::HardState(HardStateError::VoteMaybeLost))) {
+            return self.check_lost_vote(batch.iter().map(|(key, _)| *key)).map(|()| false);
+        }
         let after = self.history.after(batch);
         let Some(ticket) = self.accept("write", result)? else {
             if self.disk.is_faulty {
@@ -76,6 +79,14 @@ impl World {
         self.disk.positions.insert(ticket.sequence(), position);
         self.count("batches written");
         Ok(true)
+    }
+
+    /// Checks the reason for a refusal: one of the logs `keys` may have lost a vote.
+    pub(super) fn check_lost_vote(&mut self, keys: impl IntoIterator<Item = Key>) -> Check {
+        let mut losses = keys.into_iter().map(|key| self.store().log(key).data_loss());
+        ensure!(losses.any(|it| it == Some(DataLoss::Vote)), "refused without a lost vote");
+        self.count("calls refused after a lost vote");
+        Ok(())
     }
 
     pub(super) fn acknowledge_loss(&mut self, key: Key) -> Check {

@@ -357,7 +357,7 @@ async fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepte
         let store = LogStore::<C, MessagePack>::open(open_log(&dir, options()).unwrap().0).unwrap();
         let machine = StateMachine::open(&store, Lines::default()).unwrap();
         let plain = Raft::new(1, Arc::default(), Link::default(), store, machine).await;
-        assert!(plain.err().unwrap().to_string().contains("add a new one with a new id"));
+        assert!(plain.err().unwrap().to_string().contains("add one with a new id"));
         let (mut log, _) = open_log(&dir, options()).unwrap();
         accept_lost_vote(&mut log).unwrap();
         start(log).await.unwrap().close().await.unwrap();
