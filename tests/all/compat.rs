@@ -25,7 +25,7 @@ use hardlog::{
     fs::{Dir, Fs, disk::DiskFs, sim::SimFs},
 };
 
-const READER_LINES: usize = 225;
+const READER_LINES: usize = 240;
 
 /// The directory that holds the fixtures of a kind.
 fn fixtures(kind: &str) -> PathBuf {
