@@ -10,8 +10,8 @@
 //!
 //! A **shortened** file was cut by something else, such as an interrupted copy. The missing part may
 //! have held synced votes, so the log keeps the same entries, but reports `DataLoss::Vote` and
-//! refuses to vote until that is acknowledged. A file that is cut within the header and the
-//! checkpoint at its start, about 12 KiB, is no log any more, and fails to open with `Corrupt`.
+//! refuses to vote until that is acknowledged. A file that is cut within what it was created
+//! with (the header, the checkpoint and any batches that an open copied) fails to open with `Corrupt`.
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
 
