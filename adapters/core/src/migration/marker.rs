@@ -14,7 +14,7 @@ use std::{
 
 use hardlog::{Class, Log};
 
-use super::{Result, io_error, sync_parent, with_suffix};
+use super::{Result, io_error, staging_of, sync_parent, with_suffix};
 
 /// The marker's name inside a directory, and the suffix of its name beside a file.
 const MARKER: &str = "migrated-to-hardlog";
@@ -97,13 +97,17 @@ impl Marker {
         }
     }
 
-    /// Whether the old store's path is a directory without any file but markers.
-    pub(super) fn is_in_empty_directory(&self) -> bool {
-        let is_marker = |name: io::Result<fs::DirEntry>| {
-            name.is_ok_and(|name| name.file_name().to_string_lossy().ends_with(MARKER))
+    /// Whether the old store's path is a directory with nothing but markers and the log in `dir`.
+    pub(super) fn is_in_empty_directory(&self, dir: &Path) -> bool {
+        let own = [dir.to_owned(), staging_of(dir)].map(|path| fs::canonicalize(path).ok());
+        let is_ours = |entry: io::Result<fs::DirEntry>| {
+            entry.is_ok_and(|entry| {
+                entry.file_name().to_string_lossy().ends_with(MARKER)
+                    || own.contains(&Some(entry.path()))
+            })
         };
         let names = self.path.parent().and_then(|dir| fs::read_dir(dir).ok());
-        names.is_some_and(|mut names| names.all(is_marker))
+        names.is_some_and(|mut names| names.all(is_ours))
     }
 
     /// Whether `log` is the pending copy, and has not gained an entry or a vote since.

@@ -178,7 +178,9 @@ impl Comparison {
         if let Err(error) = copied {
             // The error itself shows nothing: a damaged store also reports missing files or keys.
             // Even a member that never had a store has one after a rollback.
-            if self.mark != Mark::Vouched && !self.marker.is_in_empty_directory() {
+            if self.mark != Mark::Vouched
+                && !self.marker.is_in_empty_directory(&self.migration.target)
+            {
                 return Err(self.not_compared(error));
             }
             tracing::warn!(
@@ -261,7 +263,7 @@ fn step_with_log(
     check_no_store_in_log(dir, &marker, &opened.1)?;
     let mark = marker.read()?;
     let is_marked = mark != Mark::Missing;
-    if is_marked && marker.is_in_empty_directory() {
+    if is_marked && marker.is_in_empty_directory(dir) {
         return Ok(Step::Open(opened, Some(marker)));
     }
     if is_marked || !marker.is_pending(&opened.0)? {

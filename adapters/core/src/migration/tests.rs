@@ -208,6 +208,19 @@ fn a_node_without_old_data_gets_a_log_only_if_its_options_allow_that() {
 }
 
 #[test]
+fn a_log_inside_the_old_directory_is_no_old_store() {
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("data/log"), root.path().join("data"));
+    drop(start(&dir, options().create_if_missing(true), &old, false).unwrap());
+    for _restart in 0..2 {
+        let mut once = MigrateOnce::begin(&dir, options(), &old).unwrap();
+        let missing = |_| Err(MigrationError::from_source("no such store"));
+        let copied = once.migration().map_or(Ok(()), missing);
+        once.finish_after(copied, |_, _| false).unwrap();
+    }
+}
+
+#[test]
 fn a_log_beside_an_unmarked_store_opens_only_if_that_is_empty() {
     fn used_copy(dir: &Path, write: fn(&mut Log) -> hardlog::Result<hardlog::Ticket>) {
         publish_without_marker(dir);
