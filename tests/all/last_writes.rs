@@ -177,6 +177,7 @@ fn no_flipped_bit_of_the_last_batch_is_taken_for_a_torn_write() {
             let what = format!("{mode}, {key:?}, recycled {is_recycled}, byte {}", at - last.at);
             let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
             let proof = Some(Evidence::FlippedBit {
+                is_recycled,
                 offset: at as u64,
                 bit: u8::try_from(bit % 8).unwrap(),
             });

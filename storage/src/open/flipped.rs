@@ -8,11 +8,32 @@ use crate::{
     error::{Error, Result},
     fs::{Access, Dir, Fs, read_full, write_full},
     layout::segment_name,
+    open::outline::SegmentOutline,
     segment::file::SegmentFile,
 };
 
+/// Returns what `read` makes of the newest segment once its flipped bits are corrected.
+pub(super) fn read_corrected<T>(
+    fs: &dyn Fs,
+    newest: &SegmentFile,
+    read: impl Fn() -> Result<(SegmentOutline, T)>,
+) -> Result<(SegmentOutline, T)> {
+    let mut corrected = 0;
+    loop {
+        let found = read()?;
+        // If a correction does not last, the bit counts as corruption.
+        match found.0.flipped_bit {
+            Some((offset, bit)) if offset > corrected => {
+                correct(fs, newest, offset, bit)?;
+                corrected = offset;
+            }
+            _ => return Ok(found),
+        }
+    }
+}
+
 /// Inverts `bit` of the byte at `offset` of the newest segment.
-pub(super) fn correct(fs: &dyn Fs, newest: &SegmentFile, offset: u64, bit: u8) -> Result<()> {
+fn correct(fs: &dyn Fs, newest: &SegmentFile, offset: u64, bit: u8) -> Result<()> {
     let file = fs.open(Dir::Root, &segment_name(newest.header.id), Access::ReadWrite);
     let inverted = file.and_then(|file| {
         let mut byte = [0];

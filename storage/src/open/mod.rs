@@ -1,4 +1,4 @@
-//! Creates and opens logs. Recovery has a read-only diagnosis phase, then commits with one rename.
+//! Creates and opens logs. Recovery diagnoses the directory, then commits with one rename.
 //!
 //! ```text
 //!   diagnose: lock ─▶ list ─▶ check the key ─▶ scan the newest segment ─▶ walk the chain ─▶ replay
@@ -12,8 +12,9 @@
 //! batches are replayed during the scan; see `early_replay`.
 //!
 //! INVARIANT: before the rename, only `LOCK` and temporary files (`tmp/`, `snapshots/*.part`) are
-//! modified, so an interrupted recovery can be repeated with the same result. On a full disk,
-//! `commit` also deletes files that recovery does not need. See "Opening" in docs/format.md.
+//! modified, apart from a [`flipped`] bit, so an interrupted recovery can be repeated with the same
+//! result. On a full disk, `commit` also deletes files that recovery does not need.
+//! See "Opening" in docs/format.md.
 
 pub(crate) mod batch_list;
 mod commit;
@@ -350,14 +351,8 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let inventory = inventory(fs)?;
     let (found, codec) = open_newest(fs, &inventory, options)?;
     let header = found.header;
-    let (mut outline, mut early) = read_newest(shared, &inventory, &found, options)?;
-    let mut corrected = 0;
-    while let Some((at, bit)) = outline.flipped_bit.filter(|it| header.recycled && it.0 > corrected)
-    {
-        flipped::correct(fs, &found, at, bit)?;
-        corrected = at;
-        (outline, early) = read_newest(shared, &inventory, &found, options)?;
-    }
+    let read = || read_newest(shared, &inventory, &found, options);
+    let (mut outline, early) = flipped::read_corrected(fs, &found, read)?;
     let mut damage = Damage::new(fs, &inventory, &codec, options);
     damage.assess_if(outline.condition != Condition::Intact)?;
     if outline.condition == Condition::LostChanges {

@@ -48,7 +48,7 @@ pub(crate) struct SegmentOutline {
     pub(crate) hard_states: LatestHardStates,
     /// The worst damage that the scan met.
     pub(crate) condition: Condition,
-    /// The offset and the number of the first [flipped bit](crate::segment::flipped).
+    /// The offset and the number of the first [flipped bit](super::flipped) in a recycled file.
     pub(super) flipped_bit: Option<(u64, u8)>,
     /// The groups whose State row is lost. They have a substitute in `rows`.
     pub(crate) lost_rows: Vec<GroupNumber>,
@@ -259,7 +259,7 @@ impl OutlineReader<'_> {
     fn on_event(&mut self, event: WalkEvent<'_>) {
         if let WalkEvent::BadBody(BadBody { evidence, .. }) | WalkEvent::Gap(Gap { evidence, .. }) =
             &event
-            && let Evidence::FlippedBit { offset, bit } = *evidence
+            && let Evidence::FlippedBit { offset, bit, is_recycled: true } = *evidence
         {
             self.outline.flipped_bit.get_or_insert((offset, bit));
         }

@@ -372,7 +372,11 @@ fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<Agree
     // A lost batch may have replaced committed indexes, but nothing shows that it did.
     let committed = local.log.commit().min(replica.log.commit());
     match agreement.first_difference {
-        Some((index, crcs)) if index <= committed && !agreement.has_equal => {
+        Some((index, crcs))
+            if index <= committed
+                && !agreement.has_equal
+                && !termless::has_lost_batches(local, replica, index) =>
+        {
             Err(payload_conflict(local, replica, index, crcs).into())
         }
         _ => Ok(agreement),

@@ -123,7 +123,9 @@ impl SegmentFile {
             }),
             Row::Zeros => Evidence::Chain,
             Row::Otherwise => match flipped {
-                Some(FlippedBit { offset, bit, .. }) => Evidence::FlippedBit { offset, bit },
+                Some(FlippedBit { offset, bit, .. }) => {
+                    Evidence::FlippedBit { offset, bit, is_recycled: self.header.recycled }
+                }
                 None => unreadable.start().map_or(Evidence::Chain, Evidence::Unreadable),
             },
         };
