@@ -75,6 +75,8 @@ fn is_blank(log: &Log) -> bool {
 /// voters, this node could lead beside their leader, or vote twice in one term. A learner could keep
 /// lost entries whose ids this node gives to new ones.
 ///
+/// In a directory of many groups, call it for the default log too, or no group can be added.
+///
 /// # Errors
 /// Those of `Log::save_meta`.
 pub fn accept_lost_vote(log: &mut Log) -> Result<()> {

@@ -304,6 +304,7 @@ fn a_directory_is_sound_once_the_groups_that_may_have_lost_a_vote_are_replaced()
     let (groups, _) = open_groups(&dir, options()).unwrap();
     assert_eq!(groups.default_log().unwrap().data_loss(), Some(DataLoss::Vote));
     groups.remove_all([7, 8]).unwrap();
+    groups.default_log().unwrap().acknowledge_loss().unwrap();
     LogStorage::new(groups.add(9).unwrap()).unwrap().bootstrap(voters(&[1])).unwrap();
     groups.close().unwrap();
     let report = verify(&DiskFs::new(dir.path()), VerifyOptions::new(), &mut |_| {}).unwrap();

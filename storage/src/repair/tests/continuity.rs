@@ -231,8 +231,8 @@ fn the_snapshot_of_a_group_that_a_truncation_has_undone_is_quarantined() {
 fn the_lost_vote_of_an_unused_default_log_fails_no_backup() {
     let fs = truncated_store();
     let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
-    groups.remove(7).unwrap();
-    groups.add(7).unwrap().save_vote(2, 1).unwrap();
+    groups.get(7).unwrap().acknowledge_loss().unwrap();
+    groups.get(7).unwrap().save_vote(2, 1).unwrap();
     groups.close().unwrap();
     let report = verify(&fs);
     assert_eq!(report.groups[0].log.data_loss(), Some(DataLoss::Vote));
