@@ -132,6 +132,7 @@ fn a_repair_keeps_the_list_of_groups_if_the_newest_state_is_truncated() {
     let fates: Vec<_> = plan.groups.iter().map(|group| (group.key, group.fate)).collect();
     assert_eq!(fates, [(7, GroupOutcome::Corrupt)]);
     let groups = open_groups(&fs);
+    groups.default_log().unwrap().acknowledge_loss().unwrap();
     groups.add(8).unwrap();
     assert_eq!(groups.list().iter().map(|group| group.key).collect::<Vec<_>>(), [7, 8]);
     assert_eq!(groups.default_log().unwrap().at(1).unwrap().payload, "default");

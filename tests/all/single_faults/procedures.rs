@@ -195,6 +195,11 @@ impl<'a> Trial<'a> {
             // A single log has no other group that could continue to write.
             return Ok(());
         }
+        if let Ok(mut log) = groups.default_log()
+            && log.data_loss() == Some(DataLoss::Vote)
+        {
+            log.acknowledge_loss()?;
+        }
         let mut log = groups.add(u64::MAX)?;
         for index in 1..16 {
             let entry = Entry::new(index, 1, hardlog_tests::mode::noise(index, 20_000));
