@@ -24,7 +24,7 @@ const STRIDE: u64 = 1 << 20;
 pub(crate) struct NewBatch {
     pub(crate) bytes: EncodedBatch,
     pub(crate) marker: Option<Vec<u8>>,
-    /// Whether the batch changes no hard state, so that only a tag shows that it has a marker.
+    /// Whether the marker is a periodic one, which a reader cannot infer from the batch.
     pub(crate) needs_tag: bool,
     /// Whether the disk should start to write it while the caller publishes it.
     pub(crate) starts_writeback: bool,
