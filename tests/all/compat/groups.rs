@@ -162,7 +162,8 @@ fn created_beyond_the_end() -> SimFs {
     drop(groups.add(9).unwrap());
     let killed = sim.kill_image();
     let (name, at) = find(&killed, &entry(3, 1, 100));
-    killed.flip_bit(Dir::Root, &name, at - PAYLOAD_OFFSET + 9, 3);
+    let header = at - PAYLOAD_OFFSET;
+    killed.zero(Dir::Root, &name, header..header + 8);
     killed
 }
 
