@@ -241,7 +241,7 @@ struct Command {
 }
 
 impl Command {
-    /// A directory of raft-engine for which the operator has not said whether it has a `spill-dir`.
+    /// Returns the raft-engine directory if neither `--spill-dir` nor `--no-spill-dir` is given.
     fn dir_without_statement(&self) -> Option<&str> {
         let sources = match self.form {
             Form::Check => &self.dirs[..],

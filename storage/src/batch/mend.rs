@@ -7,7 +7,8 @@ use std::ops::Range;
 
 use super::{BatchHeader, Format, Section, crc};
 
-/// Stands for an unknown byte. Zeros would have the CRC of records that end in an unconditioned one.
+/// The filler for an unknown byte. It is not zero, because zeros have the same CRC as any record of
+/// that length that ends in its own CRC-32, computed without the initial and final inversion.
 pub(crate) const UNKNOWN_BYTE: u8 = 0x5a;
 /// That of CRC-32, reflected.
 const POLYNOMIAL: u32 = 0xEDB8_8320;

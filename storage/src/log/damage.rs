@@ -26,9 +26,9 @@ impl Log {
     /// The lowest index that recovery may have dropped although it was acknowledged. It stays set,
     /// also across restarts, until [`Log::acknowledge_loss`] or a trim past it.
     ///
-    /// After a repair, entries with terms from this index on may be unconfirmed copies from a replica. The repair
-    /// lowers [`HardState::commit`](crate::HardState::commit) to exclude them. If the commit index is
-    /// kept elsewhere, the application must do that.
+    /// After a repair, entries from this index on may be unconfirmed copies from a replica, unless
+    /// their term is 0. The repair lowers [`HardState::commit`](crate::HardState::commit) to exclude
+    /// them. If the commit index is kept elsewhere, the application must do that.
     #[must_use]
     pub fn maybe_lost(&self) -> Option<Index> {
         self.reader.maybe_lost()

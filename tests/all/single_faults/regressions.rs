@@ -199,7 +199,7 @@ fn a_lost_installation_at_the_end_of_a_log_is_repeated() {
     }
 }
 
-/// The zeros that stand for the missing bytes could have the CRCs of the entries there.
+/// Zeros in place of the missing bytes could match the CRCs of the entries there.
 #[test]
 fn a_cut_in_a_batch_of_rewritten_entries_leaves_none_that_its_digest_confirms() {
     let history = History::write(Mode::Plain, &GROUPS, |logs| {

@@ -138,7 +138,7 @@ pub(crate) struct StagedDir {
     /// Whether the destination already exists and must be filled in place.
     in_place: bool,
     /// Dropped before `claim`. An interrupt removes the output and so makes the command fail, which
-    /// must not go on to remove the claim.
+    /// must not then remove `claim` too.
     cleanup: Option<CleanupGuard>,
     claim: Claim,
 }

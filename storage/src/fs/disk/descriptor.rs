@@ -2,7 +2,7 @@
 //!
 //! A daemon may close its standard streams, and some of its code may print to them nevertheless.
 //! That text must not land in a file of the log. As in SQLite, each closed stream is therefore
-//! pointed at `/dev/null` for good. This happens before the open, because another thread could
+//! redirected to `/dev/null`. This happens before the open, because another thread could
 //! print before the new descriptor has been moved.
 
 use std::{
