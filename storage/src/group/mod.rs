@@ -107,6 +107,12 @@ pub(crate) struct Effect {
 }
 
 impl Effect {
+    /// Returns whether a marker must follow `part`, which has this effect. A reader can infer that.
+    #[inline(always)]
+    pub(crate) const fn needs_marker(&self, part: &GroupOps<'_>) -> bool {
+        self.changes_hard_state || part.created.is_some() || part.is_destroyed
+    }
+
     const EMPTY: Self = Self {
         before: 0,
         changes: Changes::Many(Vec::new()),
@@ -272,7 +278,7 @@ pub(crate) fn plan_batch(
         if parts.len() > 1 {
             before.index.prefetch_for_append();
         }
-        needs_marker |= effect.changes_hard_state || part.created.is_some() || part.is_destroyed;
+        needs_marker |= effect.needs_marker(part);
         space_class = space_class.max(if part.is_destroyed { SpaceClass::Reclaim } else { class });
         growth += state_growth(part, &before.state, &effect.after);
         if let Cow::Owned(ops) = ops {

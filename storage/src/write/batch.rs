@@ -100,10 +100,8 @@ impl<'a> BatchWrite<'a> {
             let seq = writer.stream.offsets().seq() + 1;
             self.link(bytes.prefix_mut(), seq, |at| effect_at(at).before);
         }
-        let implies_marker = |(at, part): (usize, &GroupOps<'_>)| {
-            effect_at(at).changes_hard_state || part.created.is_some() || part.is_destroyed
-        };
-        let needs_tag = is_marked && !self.parts.iter().enumerate().any(implies_marker);
+        let needs_tag = is_marked
+            && !self.parts.iter().enumerate().any(|(at, part)| effect_at(at).needs_marker(part));
         // An early writeback includes a partly filled page. If another batch dirties that again, the
         // sync has to wait for the writeback before it can start its own, which takes twice as long.
         let starts_writeback =
