@@ -157,6 +157,29 @@ fn a_replica_that_shares_no_committed_payload_is_refused() {
 }
 
 #[test]
+fn a_backup_is_accepted_if_the_lost_batch_replaced_the_only_entry_that_both_have() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.append_commands(0, ["trimmed", "deposed"]).unwrap();
+    log.sync().unwrap();
+    let (file, offset) = position(&log);
+    let entries = [Entry::new(2, 0, "leader"), Entry::new(3, 0, "leader")];
+    log.write(crate::Batch::new().trim_tail(2).append(entries)).unwrap();
+    log.sync().unwrap();
+    let state = crate::HardState { commit: 3, ..log.hard_state() };
+    log.write(crate::Batch::new().save_hard_state(state)).unwrap();
+    log.trim_prefix(2).unwrap();
+    log.close().unwrap();
+    let backup = fs.kill_image();
+    fs.zero(Dir::Root, &file, offset..offset + 40);
+    let request = RepairOptions { replica: Some(&backup), ..RepairOptions::default() };
+    repair(&fs, request.for_group(None));
+    let log = open(&fs, None);
+    assert_eq!(log.last_log_index(), Some(3));
+    assert_eq!(log.at(2).unwrap().payload, "leader");
+}
+
+#[test]
 fn a_backup_restores_a_lost_batch_that_the_index_file_describes() {
     let (fs, mut log, (file, offset)) = two_batches(1, "ours", 30);
     log.rotate_now().unwrap();
