@@ -31,8 +31,12 @@ const WITH_LOSS: &str = "OPENS WITH A LOSS";
 
 const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes and entries, so it \
     refuses to vote. If a majority of the nodes survives, add a node with a new id instead. \
-    Otherwise stop all other nodes for good, and treat this as the only copy. Under openraft or \
+    Otherwise stop all other nodes permanently, and treat this as the only copy. Under openraft or \
     raft-rs, restore this same backup for every member, and never mix backups.";
+
+const NO_NEW_GROUPS: &str = "The default log records a lost vote, so Groups::add fails: a group \
+    with the same key may have voted, and been lost. First call acknowledge_loss on the default log, \
+    and add groups only as new members.";
 
 /// hardlog-raft-engine cannot keep a region from voting, so it refuses the whole directory.
 pub(crate) const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while a region is corrupt or has \
