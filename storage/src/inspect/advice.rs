@@ -67,7 +67,9 @@ impl VerifyReport {
     #[must_use]
     pub fn only_copy_step(&self) -> Option<OnlyCopyStep> {
         let damaged_group = self.groups.iter().find(|group| group.condition != Condition::Whole);
-        if matches!(self.advice(), Advice::Start | Advice::RestoreAccess | Advice::Upgrade) {
+        let advice = self.advice();
+        let is_usable = advice == Advice::Start && !self.refuses_new_groups();
+        if is_usable || matches!(advice, Advice::RestoreAccess | Advice::Upgrade) {
             None
         } else if let Some(group) = damaged_group {
             Some(OnlyCopyStep::Repair(group.key))
@@ -82,6 +84,15 @@ impl VerifyReport {
         } else {
             Some(OnlyCopyStep::Acknowledge)
         }
+    }
+
+    /// Returns whether the default log of a multi-group store, even if unused, records a lost vote.
+    /// `Groups::add` then fails with [`MaybeLost`](crate::error::GroupError::MaybeLost).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refuses_new_groups(&self) -> bool {
+        let default_log = self.groups.first().filter(|it| it.condition != Condition::Corrupt);
+        default_log.is_some_and(|group| group.log.data_loss() == Some(DataLoss::Vote))
     }
 
     /// Returns the key and the state of each log that has lost more than an unproven tail. In a

@@ -94,7 +94,10 @@ pub(crate) fn is_group_warning(finding: &Finding) -> bool {
 
 /// Returns the verdict in text output.
 pub(crate) fn verdict(report: &VerifyReport) -> &'static str {
-    verdict_on(report.outcome(), &report.findings, has_only_recorded_loss(report))
+    match report.outcome() {
+        Outcome::Clean if report.vote_maybe_lost() || report.refuses_new_groups() => WITH_LOSS,
+        outcome => verdict_on(outcome, &report.findings, has_only_recorded_loss(report)),
+    }
 }
 
 /// Returns whether the log is undamaged, but has lost synced data.
@@ -132,6 +135,9 @@ pub(crate) fn print(
     let is_live = matches!(report.lock, LockState::Held(_));
     let start = if is_live { "keep the node running" } else { "start the node" };
     let (style, action) = match advice {
+        Advice::Start if report.refuses_new_groups() => {
+            (Style::Warn, format!("{start}, but it cannot add groups"))
+        }
         Advice::Start => (Style::Good, start.to_owned()),
         Advice::StartWithoutVoting => {
             (Style::Warn, format!("{start}, but do not let it vote until it has caught up"))
@@ -271,6 +277,9 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
             "A vote may be lost in {groups}. Remove each such group, add it again, and let it join \
              its peers as a new member."
         ));
+    }
+    if report.refuses_new_groups() {
+        reasons.push(NO_NEW_GROUPS.to_owned());
     }
     let doubtful = report.added().filter(|group| group.log.maybe_lost.is_some());
     let doubtful: Vec<_> = doubtful.map(|group| group.key).collect();

@@ -2,7 +2,9 @@
 
 use std::{fs, path::Path};
 
-use hardlog::{Class, DataLoss, EntryId, Groups, Log, layout::segment_name};
+use hardlog::{
+    Class, DataLoss, EntryId, Error, Groups, Log, error::GroupError, layout::segment_name,
+};
 
 use crate::{
     code, codes,
@@ -78,6 +80,34 @@ fn a_loss_is_acknowledged_only_as_planned_and_only_while_the_log_is_closed() {
     let digest = plan["digest"].as_str().expect("the plan has a digest");
     let locked = tool(home, &format!("acknowledge-loss n1 --apply --plan-digest {digest}"));
     assert_eq!(code(&locked), 5);
+}
+
+#[test]
+fn the_advice_ends_in_a_directory_that_can_add_groups() {
+    let home = set_up(&[]);
+    let home = home.path();
+    let groups = Groups::create(home.join("old"), logs::options()).expect("create the log");
+    groups.add(7).expect("add a group").save_vote(1, 1).expect("save a vote");
+    groups.close().expect("close cleanly");
+    succeed(home, "backup old saved");
+    succeed(home, "restore saved n1");
+    let add = || {
+        let (groups, _) = Groups::open(home.join("n1"), logs::options()).expect("open the log");
+        let added = groups.add(8).map(drop);
+        groups.close().expect("close cleanly");
+        added
+    };
+
+    let acknowledged = apply(home, "acknowledge-loss n1 --group 7");
+    assert!(acknowledged.contains("but it cannot add groups"), "{acknowledged}");
+    assert!(matches!(add(), Err(Error::Group { why: GroupError::MaybeLost, .. })));
+    for command in ["verify n1", "status n1"] {
+        let printed = text(&tool(home, command).stdout);
+        assert!(printed.contains("OPENS WITH A LOSS"), "{printed}");
+        assert!(printed.contains("but it cannot add groups"), "{printed}");
+    }
+    assert!(follow_advice(home).contains("ADVICE  start the node\n"));
+    add().expect("add a group");
 }
 
 /// Creates `n1` with these `Ordered` slots, and shortens its segment.
