@@ -9,7 +9,8 @@ use hardlog::{
         Dir,
         sim::{Model, Rng, SimFs},
     },
-    inspect::{self, Outcome, VerifyOptions},
+    inspect::{self, Advice, Code, Finding, Outcome, VerifyOptions},
+    repair::{ApplyOptions, RepairOptions, Step},
 };
 use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_tests::{
@@ -176,16 +177,18 @@ fn no_flipped_bit_of_the_last_batch_is_taken_for_a_torn_write() {
             let (fs, opened) = subject.after(flip);
             let what = format!("{mode}, {key:?}, recycled {is_recycled}, byte {}", at - last.at);
             let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
-            let proof = Some(Evidence::FlippedBit {
-                is_recycled,
-                offset: at as u64,
-                bit: u8::try_from(bit % 8).unwrap(),
-            });
-            assert!(report.findings.iter().any(|it| it.evidence == proof), "{what}: {report}");
+            let (offset, bit) = (at as u64, u8::try_from(bit % 8).unwrap());
+            let is_found = |it: &Finding| match is_recycled {
+                true => (it.code, it.offset) == (Code::W105, offset),
+                false => it.evidence == Some(Evidence::FlippedBit { offset, bit }),
+            };
+            assert!(report.findings.iter().any(is_found), "{what}: {report}");
             assert!(!report.vote_maybe_lost(), "{what}: {report}");
             match opened {
                 // A torn write can leave the same there, so the open completes the batch.
                 log if is_recycled => {
+                    assert_eq!(report.outcome(), Outcome::Heals, "{what}: {report}");
+                    assert_eq!(report.advice(), Advice::Start, "{what}: {report}");
                     let (log, next) = (log.unwrap(), subject.log.next_log_index());
                     assert_eq!(log.at(next - 2).unwrap(), subject.log.at(next - 2).unwrap());
                     assert_eq!((log.next_log_index(), log.data_loss()), (next, None), "{what}");
@@ -193,6 +196,101 @@ fn no_flipped_bit_of_the_last_batch_is_taken_for_a_torn_write() {
                 Err(Error::Corrupt(_)) => assert_eq!(report.outcome(), Outcome::Damaged, "{what}"),
                 log => assert_eq!(log.unwrap().next_log_index(), subject.log.next_log_index()),
             }
+        }
+    }
+}
+
+/// Returns logs in a recycled file, each with the image of a kill in which one bit of the last batch
+/// is flipped: in its header or in a payload, which may be longer than what an open copies.
+fn recycled_with_flipped_bit() -> impl Iterator<Item = (Subject, SimFs)> {
+    let shapes = [(700, true), (700, false), (90_000, false)];
+    let cases = [None, Some(7)].into_iter().flat_map(move |key| shapes.map(|it| (key, it)));
+    cases.map(|(key, (len, is_in_header))| {
+        let mut subject = Subject::new(Options::new().segment_size(256 << 10), key);
+        subject.recycle();
+        subject.append(b"trimmed".to_vec());
+        subject.append(b"first".to_vec());
+        subject.append(Payloads::new(2).incompressible(0, len));
+        let last = subject.headers().pop().unwrap();
+        let at = if is_in_header { last.at + 20 } else { last.end - 100 };
+        let fs = subject.fs.kill_image();
+        fs.settle();
+        fs.flip_bit(Dir::Root, &subject.newest(), at as u64, 3);
+        let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
+        assert!(report.findings.iter().any(|it| it.offset == at as u64), "{report}");
+        (subject, fs)
+    })
+}
+
+/// Checks that `fs` is undamaged, and opens with the last entry of `subject`.
+fn check_last_entry(subject: &Subject, fs: SimFs) {
+    let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
+    assert_eq!(report.advice(), Advice::Start, "{report}");
+    let (log, next) = (subject.open(fs).unwrap(), subject.log.next_log_index());
+    assert_eq!((log.next_log_index(), log.data_loss()), (next, None));
+    assert_eq!(log.at(next - 1).unwrap(), subject.log.at(next - 1).unwrap());
+}
+
+#[test]
+fn no_repair_drops_an_entry_whose_bit_an_open_corrects() {
+    for (subject, flipped) in recycled_with_flipped_bit() {
+        let trim = RepairOptions {
+            keep_from: Some(subject.log.next_log_index() - 2),
+            ..RepairOptions::default()
+        };
+        // A trim writes the newest segment again, from the uncorrected file.
+        let plain = RepairOptions::default();
+        for request in [plain.for_group(None), trim.for_group(subject.key)] {
+            let fs = flipped.kill_image();
+            let plan = request.plan(&fs).unwrap();
+            assert_eq!(plan.loss, None);
+            let accept = plan.trimmed.map(|it| it.first..=it.last.unwrap());
+            let how = ApplyOptions {
+                accept,
+                options: subject.options.clone(),
+                ..ApplyOptions::default()
+            };
+            let applied = request.apply(&(Arc::new(fs.clone()) as _), &how).unwrap();
+            assert_eq!(applied.report.outcome(), Outcome::Clean, "{}", applied.report);
+            check_last_entry(&subject, fs);
+        }
+        let copy = SimFs::new(2);
+        let to = Arc::new(copy.clone()) as _;
+        plain.for_group(subject.key).recover(&flipped, &to, &subject.options).unwrap();
+        check_last_entry(&Subject { key: None, ..subject }, copy);
+    }
+}
+
+#[test]
+fn the_repair_of_another_group_copies_the_corrected_batch() {
+    for (subject, fs) in recycled_with_flipped_bit().filter(|(it, _)| it.key.is_some()) {
+        let edit = RepairOptions { keep_to: Some(0), ..RepairOptions::default() };
+        let how = ApplyOptions { options: subject.options.clone(), ..ApplyOptions::default() };
+        let applied = edit.for_group(None).apply(&(Arc::new(fs.clone()) as _), &how).unwrap();
+        assert!(applied.plan.steps.iter().any(|it| matches!(it, Step::WriteGroups(..))));
+        check_last_entry(&subject, fs);
+    }
+}
+
+/// The correction has no sync of its own.
+#[test]
+fn a_corrected_bit_survives_a_power_cut_during_or_after_the_open() {
+    for ((subject, flipped), is_full) in
+        [false, true].into_iter().flat_map(|it| recycled_with_flipped_bit().zip([it; 6]))
+    {
+        for cut in 0.. {
+            let fs = flipped.kill_image();
+            fs.set_capacity(is_full.then(|| fs.used()));
+            fs.cut_at(fs.ops() + cut);
+            let opened = subject.open(fs.clone());
+            for image in fs.crash_images(Model::Strict, budget(2, 20), &mut Rng::new(cut)) {
+                image.fs.set_capacity(None);
+                check_last_entry(&subject, image.fs);
+            }
+            if opened.is_ok() {
+                break;
+            }
+            assert!(cut < 200, "full {is_full}: {:?}", opened.err());
         }
     }
 }

@@ -23,6 +23,7 @@ use crate::{
     layout::{SegmentId, index_name},
     segment::{
         file::SegmentFile,
+        flipped::Correction,
         header::{BATCHES_OFFSET, Predecessor, SegmentHeader},
         segment_path,
     },
@@ -42,6 +43,7 @@ pub(super) struct NewestSegment {
     pub(super) scan: Option<SegmentScan>,
     /// Where it ends, if its successor is lost.
     pub(super) sealed: Option<Predecessor>,
+    corrections: Vec<Correction>,
 }
 
 /// Finds the chain, and adds its defects to `store`. Returns `None` if no header is readable.
@@ -105,7 +107,9 @@ impl Discovery<'_, '_> {
         self.store.is_newest_lost =
             header.id != self.store.headers.newest || newest.sealed.is_some();
         let sealed_len = newest.sealed.map(|sealed| sealed.sealed_len);
-        Some((AssessedSegment { sealed_len, ..AssessedSegment::new(header, len, None) }, newest))
+        let corrections = std::mem::take(&mut newest.corrections);
+        let segment = AssessedSegment::new(header, len, None);
+        Some((AssessedSegment { sealed_len, corrections, ..segment }, newest))
     }
 
     fn read_newest(&mut self, header: &SegmentHeader) -> NewestSegment {
@@ -117,10 +121,22 @@ impl Discovery<'_, '_> {
             self.value(end_without_successor(fs, header)).flatten()
         };
         let mut records = None;
+        let mut corrections: Vec<Correction> = Vec::new();
         let scan = SegmentFile::open(fs, header.id).and_then(|file| {
-            records.insert(NewestRecords::new(file, sealed, self.request.entry_codec())).read()
+            loop {
+                let file = file.clone().corrected(&corrections);
+                let codec = self.request.entry_codec();
+                let scan = records.insert(NewestRecords::new(file, sealed, codec)).read()?;
+                let corrected = corrections.last().map_or(0, |last| last.offset);
+                match scan.ending.correction {
+                    Some(next) if is_newest_file && next.offset > corrected => {
+                        corrections.push(next)
+                    }
+                    _ => return Ok(scan),
+                }
+            }
         });
-        NewestSegment { records, scan: self.value(scan), sealed }
+        NewestSegment { records, scan: self.value(scan), sealed, corrections }
     }
 
     /// Checks the index file of the newest segment. Only a sealed segment has one.

@@ -109,7 +109,8 @@ impl<'a> LogSource<'a> {
             None => SegmentFile::open(self.fs, id)?,
             Some(it) => SegmentFile::open(&Overlay { fs: self.fs, files: &it.files }, id)?,
         };
-        Ok((file.zero_extended(sealed_len), sealed_len))
+        let corrections = self.segment(id).map_or(&[][..], |segment| &segment.corrections);
+        Ok((file.zero_extended(sealed_len).corrected(corrections), sealed_len))
     }
 }
 

@@ -51,7 +51,7 @@ codes! {
     W102 "marker missing": "Only a marker is missing; the batches after it are intact.";
     W103 "obsolete file": "A stale temporary file or an obsolete file.";
     W104 "unusable index file": "An index file is missing or corrupt and will be rebuilt.";
-    W105 "harmless damage": "Damage to padding or to data that no usable group needs.";
+    W105 "harmless damage": "Damage to padding or to unneeded data, or a bit that an open corrects.";
     W106 "corrupt group": "An open marked a group as corrupt, which lasts until its removal.";
     W201 "batch header CRC": "The header of a durable batch fails its checksum.";
     W202 "payload CRC": "A durable payload fails its checksum; the entry's id is known.";

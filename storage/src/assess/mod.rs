@@ -63,6 +63,7 @@ use crate::{
     fs::Fs,
     layout::SegmentId,
     segment::{
+        flipped::Correction,
         header::{Predecessor, SegmentHeader},
         walk::WalkEnd,
     },
@@ -161,6 +162,9 @@ pub(crate) struct AssessedSegment {
     pub(crate) follows_index: bool,
     /// The sealed length according to the successor or, if that is lost, the index file.
     pub(crate) sealed_len: Option<u64>,
+    /// What an open would correct in the newest segment. The assessment describes the result, so
+    /// whoever reads the file again must apply them.
+    pub(crate) corrections: Vec<Correction>,
     /// The segment has no damage and is consistent with the segments before it.
     pub(crate) is_intact: bool,
     /// The groups for which one of its batches replaces a corrupt `Ordered` slot value.
@@ -242,6 +246,7 @@ impl AssessedSegment {
             indexed_losses: None,
             follows_index: false,
             sealed_len,
+            corrections: Vec::new(),
             is_intact: false,
             groups_with_replaced_slot: BTreeSet::new(),
             end: sealed_len.unwrap_or(len),

@@ -281,8 +281,6 @@ pub enum Evidence {
         offset: u64,
         /// The number of the bit; 0 is the least significant.
         bit: u8,
-        /// Whether the file is recycled, in which case the next open corrects the bit.
-        is_recycled: bool,
     },
 }
 

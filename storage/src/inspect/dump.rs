@@ -354,7 +354,8 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         row: &SegmentReport,
         is_live: bool,
     ) -> Result<(ControlFlow<()>, ResumePoint)> {
-        let file = SegmentFile { last_seq: row.last_seq, ..SegmentFile::open(fs, row.id)? };
+        let file = SegmentFile::open(fs, row.id)?.corrected(&row.corrections);
+        let file = SegmentFile { last_seq: row.last_seq, ..file };
         let sealed_len = (row.role == Role::Sealed).then_some(row.end);
         self.removals.read_truncations(&file, sealed_len, self.group)?;
         let (mut flow, ending) = self.walk(fs, &file, sealed_len, 0)?;

@@ -98,6 +98,7 @@ pub(super) fn segment_rows(
             indexed: segment.is_some_and(|segment| segment.has_valid_index),
             needed: (0, 0),
             last_seq: segment.and_then(|segment| Some(segment.sealed()?.last_seq)),
+            corrections: segment.map(|segment| segment.corrections.clone()).unwrap_or_default(),
         }
     };
     let mut rows: Vec<SegmentReport> = inventory.segments.iter().map(row).collect();

@@ -38,6 +38,7 @@ use crate::{
         verify::{Verified, VerifyOptions, verify_for_reading},
     },
     layout::SegmentId,
+    segment::flipped::Correction,
     segment::{header::SegmentHeader, scan::FoundBatch},
 };
 
@@ -108,6 +109,7 @@ struct SegmentView {
     sealed: Option<u64>,
     /// Nothing at or beyond this offset is read.
     end: u64,
+    corrections: Vec<Correction>,
     /// The group's rows in the index file, if that replaced a scan and the segment may hold
     /// truncated copies of live entries.
     rows: Vec<IndexRow>,
@@ -178,7 +180,11 @@ impl LiveEntries {
             let id = segment.header.id;
             let sealed = segment.sealed_len;
             let rows = rows.as_mut().and_then(|rows| rows.remove(&id)).unwrap_or_default();
-            (id, SegmentView { header: segment.header, sealed, end: segment.end, rows })
+            let corrections = segment.corrections.clone();
+            (
+                id,
+                SegmentView { header: segment.header, sealed, end: segment.end, corrections, rows },
+            )
         });
         let lost = store.defects.into_iter().filter(|defect| defect.scope.writers().is_some());
         Ok(Self {

@@ -18,6 +18,7 @@ use crate::{
     fs::LockState,
     hard_state::{HardState, data_loss::DataLoss},
     layout::{SegmentId, SnapshotName},
+    segment::flipped::Correction,
     snapshot::continuity::{KnownId, Tags},
 };
 
@@ -216,6 +217,7 @@ pub struct SegmentReport {
     pub needed: (usize, u64),
     /// The sequence of its last batch, as its successor records it.
     pub(crate) last_seq: Option<u64>,
+    pub(crate) corrections: Vec<Correction>,
 }
 
 /// Describes one snapshot file.

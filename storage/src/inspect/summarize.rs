@@ -56,6 +56,10 @@ pub(super) fn summarize(
         findings.push(finding);
     }
     findings.extend(store.index_findings.iter().cloned());
+    for correction in store.segments.last().iter().flat_map(|segment| &segment.corrections) {
+        let detail = "one bit of the last writes is wrong: the next open corrects it";
+        findings.push(Finding::warning(Code::W105, &newest, detail).at(correction.offset, 0));
+    }
     check_tail(store, &newest, is_live, &mut findings);
     let mut groups = Vec::new();
     for (&number, log) in &store.logs {

@@ -6,10 +6,10 @@
 
 use crate::{
     error::{Error, Result},
-    fs::{Access, Dir, Fs, read_full, write_full},
+    fs::{Access, Dir, Fs, write_full},
     layout::segment_name,
     open::outline::SegmentOutline,
-    segment::file::SegmentFile,
+    segment::{file::SegmentFile, flipped::Correction},
 };
 
 /// Returns what `read` makes of the newest segment once its flipped bits are corrected.
@@ -21,27 +21,16 @@ pub(super) fn read_corrected<T>(
     let mut corrected = 0;
     loop {
         let found = read()?;
-        // If a correction does not last, the bit counts as corruption.
-        match found.0.flipped_bit {
-            Some((offset, bit)) if offset > corrected => {
-                correct(fs, newest, offset, bit)?;
-                corrected = offset;
-            }
-            _ => return Ok(found),
+        let Some(Correction { offset, byte }) = found.0.ending.correction else { return Ok(found) };
+        if offset <= corrected {
+            // An assessment would read the right byte, and so find no damage.
+            return Err(newest.changed());
         }
-    }
-}
-
-/// Inverts `bit` of the byte at `offset` of the newest segment.
-fn correct(fs: &dyn Fs, newest: &SegmentFile, offset: u64, bit: u8) -> Result<()> {
-    let file = fs.open(Dir::Root, &segment_name(newest.header.id), Access::ReadWrite);
-    let inverted = file.and_then(|file| {
-        let mut byte = [0];
-        read_full(&*file, &mut byte, offset)?;
+        let file = fs.open(Dir::Root, &segment_name(newest.header.id), Access::ReadWrite);
         // DURABILITY: no sync. No header proves this batch durable, so the open copies or syncs it.
-        write_full(&*file, &[byte[0] ^ (1 << bit)], offset)
-    });
-    inverted.map_err(|e| Error::io("correct a bit in", &newest.path, e))?;
-    tracing::warn!(file = %newest.path.display(), offset, "corrected one bit of the last writes");
-    Ok(())
+        let written = file.and_then(|file| write_full(&*file, &[byte], offset));
+        written.map_err(|e| Error::io("correct a bit in", &newest.path, e))?;
+        tracing::warn!(file = %newest.path.display(), offset, "corrected one bit of the last writes");
+        corrected = offset;
+    }
 }

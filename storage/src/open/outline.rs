@@ -23,7 +23,7 @@ use crate::{
         state::LogState,
     },
     entry::Index,
-    error::{Evidence, Reason, Result},
+    error::{Reason, Result},
     layout::SegmentId,
     open::batch_list::{BatchList, BatchRecord},
     segment::{
@@ -48,8 +48,6 @@ pub(crate) struct SegmentOutline {
     pub(crate) hard_states: LatestHardStates,
     /// The worst damage that the scan met.
     pub(crate) condition: Condition,
-    /// The offset and the number of the first [flipped bit](super::flipped) in a recycled file.
-    pub(super) flipped_bit: Option<(u64, u8)>,
     /// The groups whose State row is lost. They have a substitute in `rows`.
     pub(crate) lost_rows: Vec<GroupNumber>,
     /// The position of the last record that replaces a corrupt `Ordered` slot value, or 0.
@@ -257,12 +255,6 @@ impl OutlineReader<'_> {
     }
 
     fn on_event(&mut self, event: WalkEvent<'_>) {
-        if let WalkEvent::BadBody(BadBody { evidence, .. }) | WalkEvent::Gap(Gap { evidence, .. }) =
-            &event
-            && let Evidence::FlippedBit { offset, bit, is_recycled: true } = *evidence
-        {
-            self.outline.flipped_bit.get_or_insert((offset, bit));
-        }
         match event {
             WalkEvent::State(at, decoded) => self.state(at, decoded),
             WalkEvent::Batch(at, _, changes) => self.add(at.offset, at, Some(changes)),

@@ -41,7 +41,7 @@ pub(super) fn copy_groups(
         groups.iter().map(|number| (*number, store.logs[number].initial_write_seq)).collect();
     let newest = store.newest();
     let mut result = Ok(());
-    SegmentFile::open(fs, newest.header.id)?.walk(
+    SegmentFile::open(fs, newest.header.id)?.corrected(&newest.corrections).walk(
         newest.sealed_len,
         WalkChecks::Thorough,
         |event| {

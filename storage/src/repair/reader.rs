@@ -41,7 +41,9 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Assessment, options: &Options) -> Resu
             Entry::Occupied(opened) => return Ok(Arc::clone(opened.get())),
             Entry::Vacant(vacant) => vacant,
         };
-        let SegmentFile { file, path, header, len, .. } = SegmentFile::open(fs, id)?;
+        let corrections = store.segment(id).map_or(&[][..], |found| &found.corrections);
+        let SegmentFile { file, path, header, len, .. } =
+            SegmentFile::open(fs, id)?.corrected(corrections);
         let segment = Segment::new(header, file, path, 0, len);
         if let Some(sealed) = store.segment(id).and_then(|found| found.sealed()) {
             segment.seal(sealed.sealed_len, sealed.last_seq);

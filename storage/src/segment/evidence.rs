@@ -16,7 +16,7 @@ use crate::{
     fs::sectors::ranges_between,
     segment::{
         file::SegmentFile,
-        flipped::FlippedBit,
+        flipped::{Correction, FlippedBit},
         scan::{FoundBatch, ReadContext, SearchHit, content_end, search},
         unreadable::UnreadableTail,
         verdict::{Observed, Row, Verdict, classify},
@@ -51,6 +51,7 @@ pub(crate) struct Classification {
     pub(crate) tail: TailScan,
     /// The batch at the suspect point as it was written, if a flipped bit is the evidence.
     pub(crate) flipped_batch: Option<FoundBatch>,
+    pub(crate) correction: Option<Correction>,
 }
 
 impl SegmentFile {
@@ -123,14 +124,13 @@ impl SegmentFile {
             }),
             Row::Zeros => Evidence::Chain,
             Row::Otherwise => match flipped {
-                Some(FlippedBit { offset, bit, .. }) => {
-                    Evidence::FlippedBit { offset, bit, is_recycled: self.header.recycled }
-                }
+                Some(FlippedBit { offset, bit, .. }) => Evidence::FlippedBit { offset, bit },
                 None => unreadable.start().map_or(Evidence::Chain, Evidence::Unreadable),
             },
         };
         let flipped_batch = flipped.and_then(|bit| bit.batch);
-        Ok(Classification { row, verdict, evidence, tail, flipped_batch })
+        let correction = self.correction(flipped.filter(|_| verdict == Verdict::Corrupt))?;
+        Ok(Classification { row, verdict, evidence, tail, flipped_batch, correction })
     }
 
     /// Returns the offset at which reading can continue if the corruption hit only markers.

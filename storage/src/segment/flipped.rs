@@ -25,7 +25,23 @@ pub(crate) struct FlippedBit {
     pub(crate) batch: Option<FoundBatch>,
 }
 
+/// The right value of a byte with a flipped bit in a recycled file. An open writes it, and the tools
+/// read the file [as if it had](SegmentFile::corrected).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Correction {
+    pub(crate) offset: u64,
+    pub(crate) byte: u8,
+}
+
 impl SegmentFile {
+    /// Returns the correction of a `flipped` bit, if the file is recycled.
+    pub(super) fn correction(&self, flipped: Option<FlippedBit>) -> Result<Option<Correction>> {
+        let Some(FlippedBit { offset, bit, .. }) = flipped.filter(|_| self.header.recycled) else {
+            return Ok(None);
+        };
+        Ok(self.read(offset, 1)?.pop().map(|byte| Correction { offset, byte: byte ^ (1 << bit) }))
+    }
+
     /// Returns the one bit that keeps the batch `seq`, or a marker before it, from being read at
     /// `valid_end`. Only a digest can confirm such a bit.
     pub(super) fn flipped_bit(

@@ -15,12 +15,12 @@
 //!
 //! INVARIANT: a segment is mapped only after it is sealed and this process has read all of it.
 
+mod amended;
 pub(crate) mod build;
-mod cut_short;
 mod detached;
 pub(crate) mod evidence;
 pub(crate) mod file;
-mod flipped;
+pub(crate) mod flipped;
 pub(crate) mod header;
 pub(crate) mod length;
 pub(crate) mod lone;

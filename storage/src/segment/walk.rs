@@ -12,8 +12,12 @@
 //!
 //! INVARIANT: memory use is two scan buffers, each bounded by the largest allowed batch.
 
+mod ending;
+
 use std::ops::ControlFlow::{self, Continue};
 
+pub(crate) use self::ending::WalkEnd;
+use self::ending::clean_end;
 use crate::{
     batch::{
         BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, PAGE, PlainAppend,
@@ -34,6 +38,7 @@ use crate::{
     segment::{
         evidence::{Classification, SuspectPoint},
         file::SegmentFile,
+        flipped::Correction,
         header::BATCHES_OFFSET,
         length::{LengthCheck, LengthVerdict},
         scan::{FoundBatch, ReadContext, Scan, ScanEnd, ScanStep, fails_only_digest},
@@ -150,30 +155,6 @@ pub(crate) enum GapCause {
     Digest,
 }
 
-/// The position at which a walk ended, and the reason.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WalkEnd {
-    /// The end of valid data.
-    pub(crate) valid_end: u64,
-    /// The rule that decided the verdict (a line of the table in `verdict`, not an index or State
-    /// row), or `None` if the walk ended without needing a verdict.
-    pub(crate) row: Option<Row>,
-    pub(crate) verdict: Verdict,
-    pub(crate) evidence: Evidence,
-    /// The number of bytes after `valid_end` that recovery discards.
-    pub(crate) dropped: u64,
-    /// The highest `durable` field in a valid header at or after `valid_end`.
-    pub(crate) durable: u64,
-    /// The number of valid headers at or after `valid_end`.
-    pub(crate) header_count: u64,
-    /// The number of valid headers strictly after `valid_end`.
-    pub(crate) later_header_count: u64,
-    /// Whether the file appears to have been truncated.
-    pub(crate) length: LengthVerdict,
-    /// The sequence number of the last valid batch.
-    pub(crate) seq: u64,
-}
-
 /// Selects the checks that a walk makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WalkChecks {
@@ -205,9 +186,11 @@ impl SegmentFile {
             marker_due: false,
             length: LengthCheck::default(),
             hard_states: LatestHardStates::default(),
+            correction: None,
             each,
         };
-        walk.run().map(|ending| (ending, walk.hard_states))
+        let ending = walk.run()?;
+        Ok((WalkEnd { correction: walk.correction, ..ending }, walk.hard_states))
     }
 }
 
@@ -222,6 +205,7 @@ struct Walk<'a, F> {
     marker_due: bool,
     length: LengthCheck,
     hard_states: LatestHardStates,
+    correction: Option<Correction>,
     each: F,
 }
 
@@ -308,6 +292,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 }
                 (Verdict::Corrupt, None) => self.gap(point, &outcome)?,
             };
+            self.correction = self.correction.or(outcome.correction);
             match resume_at {
                 Some(ResumeAt { offset, seq }) if flow.is_continue() => scan.skip_to(offset, seq),
                 _ => return Ok(outcome.ending(here, before)),
@@ -549,48 +534,6 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             Some((stored, computed)) if stored != computed => GapCause::Checksum(stored, computed),
             _ => GapCause::Numbers,
         })
-    }
-}
-
-/// Returns the result of a walk that reached the sealed length or that the callback stopped.
-const fn clean_end(valid_end: u64, seq: u64) -> WalkEnd {
-    WalkEnd {
-        valid_end,
-        row: None,
-        verdict: Verdict::CleanEnd,
-        evidence: Evidence::SealedEnd(valid_end),
-        dropped: 0,
-        durable: 0,
-        header_count: 0,
-        later_header_count: 0,
-        length: LengthVerdict::Plausible,
-        seq,
-    }
-}
-
-impl Default for WalkEnd {
-    /// The end of a walk that has read nothing.
-    fn default() -> Self {
-        clean_end(BATCHES_OFFSET, 0)
-    }
-}
-
-impl Classification {
-    /// Returns the end of a walk that stopped at `valid_end`, after the batch `seq`.
-    fn ending(&self, valid_end: u64, seq: u64) -> WalkEnd {
-        let Self { row, verdict, evidence, ref tail, .. } = *self;
-        WalkEnd {
-            valid_end,
-            row: Some(row),
-            verdict,
-            evidence,
-            dropped: tail.end.saturating_sub(valid_end),
-            durable: tail.durable.map_or(0, |(_, durable)| durable),
-            header_count: tail.header_count,
-            later_header_count: tail.header_count - u64::from(tail.at_valid_end.is_some()),
-            length: LengthVerdict::Plausible,
-            seq,
-        }
     }
 }
 

@@ -168,7 +168,8 @@ fn recoverable(code: Code) -> Explanation {
         ),
         _ => page(
             "The damage affects only padding, entries that have since been trimmed, truncated or \
-             refilled, or a segment that no usable group needs.",
+             refilled, or a segment that no usable group needs. Or it is one bit of the last writes \
+             in a recycled file, which the next open corrects.",
             "None for the log, but the disk has lost data.",
             "The log needs no repair. Check the disk (smartctl, dmesg) before it loses more data.",
         ),

@@ -8,7 +8,6 @@ use std::{io, path::Path};
 use hardlog::{
     DataLoss,
     backup::location,
-    error::Evidence,
     fs::LockState,
     inspect::{Advice, Code, Finding, OnlyCopyStep, Outcome, Severity, Summary, VerifyReport},
     layout::RAFT_ENGINE_MARKER,
@@ -166,12 +165,6 @@ pub(crate) fn print(
     }
     if matches!(advice, Advice::StartWithoutVoting | Advice::ReplaceGroups) && has_regions(dir) {
         out.paragraph("  ", RESOLVE_FIRST)?;
-    }
-    let is_corrected =
-        |it: &Finding| matches!(it.evidence, Some(Evidence::FlippedBit { is_recycled: true, .. }));
-    if advice == Advice::Repair && report.findings.iter().any(is_corrected) {
-        return out
-            .paragraph("  ", "First start the node, which corrects the bit, and verify again.");
     }
     if advice == Advice::Repair {
         let text = "Stop the node, and run repair with --from-replica OTHER, where OTHER is a copy \

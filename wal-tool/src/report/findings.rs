@@ -79,9 +79,6 @@ fn proof(finding: &Finding) -> Option<String> {
         Evidence::LaterBatch { offset, durable } => {
             format!("the batch at {offset:#08x} records that sequence {} was synced", durable)
         }
-        bit @ Evidence::FlippedBit { is_recycled: true, .. } => {
-            return Some(format!("{bit} → start the node before any repair: the open corrects it"));
-        }
         other => other.to_string(),
     };
     Some(format!("{text} → corrupt, not torn"))

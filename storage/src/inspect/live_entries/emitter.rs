@@ -108,9 +108,10 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
     fn open(&self, id: SegmentId) -> Flow<Option<(&'a SegmentView, SegmentFile)>> {
         let Some(view) = self.view.segments.get(&id) else { return Flow::Continue(None) };
         match SegmentFile::open(self.fs, id) {
-            Ok(file) if file.header == view.header => {
-                Flow::Continue(Some((view, file.zero_extended(view.sealed))))
-            }
+            Ok(file) if file.header == view.header => Flow::Continue(Some((
+                view,
+                file.zero_extended(view.sealed).corrected(&view.corrections),
+            ))),
             Err(e) if !e.is_not_found() => Flow::Break(Some(e)),
             _ => Flow::Continue(None),
         }

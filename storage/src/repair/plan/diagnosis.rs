@@ -50,7 +50,9 @@ impl Diagnosis {
             needs_segment: store.has_unattributed_gap
                 || is_newest_refused
                 || !store.foreign.is_empty(),
-            needs_open: findings.iter().any(is_fixed_by_open) || !groups.unrecorded.is_empty(),
+            needs_open: findings.iter().any(is_fixed_by_open)
+                || !groups.unrecorded.is_empty()
+                || !store.newest().corrections.is_empty(),
             groups,
         }
     }

@@ -1,0 +1,91 @@
+//! Reads a segment with other bytes than its file has, and does not modify the file.
+//!
+//! A sealed segment that was cut short is read as if zeros followed the cut. The batch at the cut then
+//! has a valid header and corrupt payloads, so a repair can use the payloads before the cut. A batch of
+//! rewritten entries may hold the oldest entries of many logs.
+//!
+//! The newest segment is read with the [corrections](Correction) that an open would write.
+
+use std::{io, ops::Range, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{file::SegmentFile, flipped::Correction};
+use crate::fs::File;
+
+/// The most zeros that are added. A batch that lacks more than this is lost as a whole.
+const ZEROS_MAX: u64 = 4 << 20;
+
+impl SegmentFile {
+    /// Extends the file towards its sealed length, if it is shorter and can hold rewritten entries.
+    pub(crate) fn zero_extended(self, sealed_len: Option<u64>) -> Self {
+        let len = sealed_len.unwrap_or(0).min(self.len.saturating_add(ZEROS_MAX));
+        if len <= self.len || !self.header.format.can_rewrite() {
+            return self;
+        }
+        let file =
+            Arc::new(Amended { file: self.file, cut: self.len, len, corrections: Vec::new() });
+        Self { file, len, ..self }
+    }
+
+    /// Applies `corrections` to everything that is read.
+    pub(crate) fn corrected(self, corrections: &[Correction]) -> Self {
+        if corrections.is_empty() {
+            return self;
+        }
+        let (len, corrections) = (self.len, corrections.to_vec());
+        Self { file: Arc::new(Amended { file: self.file, cut: len, len, corrections }), ..self }
+    }
+}
+
+/// A read-only file whose bytes from `cut` to `len` are zero.
+#[derive(Debug)]
+struct Amended {
+    file: Arc<dyn File>,
+    cut: u64,
+    len: u64,
+    corrections: Vec<Correction>,
+}
+
+impl File for Amended {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        if offset < self.cut {
+            let read = self.file.read_at(buf, offset)?;
+            for correction in &self.corrections {
+                let at = correction.offset.checked_sub(offset).and_then(|at| at.try_into().ok());
+                if let Some(at) = at.filter(|at: &usize| *at < read) {
+                    buf[at] = correction.byte;
+                }
+            }
+            return Ok(read);
+        }
+        let left = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let len = left.min(buf.len());
+        buf[..len].fill(0);
+        Ok(len)
+    }
+
+    fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.len)
+    }
+
+    fn allocate(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn lost_ranges(&self) -> Vec<Range<u64>> {
+        self.file.lost_ranges()
+    }
+
+    fn map(&self) -> io::Result<Option<Bytes>> {
+        Ok(None)
+    }
+}
