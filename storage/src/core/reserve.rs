@@ -67,6 +67,8 @@ pub(crate) struct SpaceReserve {
     /// only until there is [enough for another pass](Self::has_new_garbage).
     garbage_len: u64,
     pub(crate) waiters: Waiters,
+    /// The bytes that the running pass must free for a snapshot.
+    claimed_len: u64,
     /// Only [`Self::record`] changes this.
     disk: DiskState,
     /// Reset when the disk is no longer full.
@@ -149,6 +151,7 @@ impl SpaceReserve {
             entry_len_max: 0,
             garbage_len: u64::MAX,
             waiters: Waiters::default(),
+            claimed_len: 0,
             is_filling: false,
         }
     }

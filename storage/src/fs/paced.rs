@@ -14,11 +14,21 @@ pub(crate) const IO_STEP: u64 = 128 << 10;
 ///
 /// # Errors
 /// Any file system error. A later sync may not report it again, so the file must be discarded.
-pub(crate) fn write_in_steps(file: &dyn File, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
+pub(crate) fn write_in_steps(file: &dyn File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    write_in_steps_with(file, bytes, offset, |piece, offset| write_full(file, piece, offset))
+}
+
+/// Like [`write_in_steps`], with `write` for each piece and its offset.
+pub(crate) fn write_in_steps_with(
+    file: &dyn File,
+    mut bytes: &[u8],
+    mut offset: u64,
+    mut write: impl FnMut(&[u8], u64) -> io::Result<()>,
+) -> io::Result<()> {
     while !bytes.is_empty() {
         let room = usize::try_from(IO_STEP - offset % IO_STEP).expect("at most a step");
         let (piece, rest) = bytes.split_at(room.min(bytes.len()));
-        write_full(file, piece, offset)?;
+        write(piece, offset)?;
         bytes = rest;
         offset += piece.len() as u64;
         if offset.is_multiple_of(IO_STEP) {

@@ -285,7 +285,9 @@ impl Deleter {
         drop(writer);
         drop(versions);
         let Core { fs, options, .. } = &*self.core;
-        let needs_steps = may_move && !is_recycled && writes == Writes::Continue && len > FREE_STEP;
+        // The steps protect the syncs of writers, and a log that is being closed has none.
+        let has_writers = writes == Writes::Continue && !self.core.worker_wake.is_stopped();
+        let needs_steps = may_move && !is_recycled && has_writers && len > FREE_STEP;
         let moved = needs_steps.then(|| TrimmedFile::new(&**fs, options, &segment)).flatten();
         if let Err(e) = self.unlink(&segment, is_recycled || moved.is_some()) {
             report(&*self.core.fs, "delete a segment", &e);

@@ -2,7 +2,10 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use crate::{
@@ -12,7 +15,7 @@ use crate::{
     },
     error::{Error, Result},
     failures::report,
-    fs::{Dir, lock_unpoisoned as lock, paced::write_in_steps},
+    fs::{Dir, is_full, lock_unpoisoned as lock, paced::write_in_steps},
     group::index::{
         file::{IndexContents, SegmentIdentity},
         load::read_with_identity,
@@ -30,6 +33,8 @@ pub(crate) struct IndexWriter {
     queue: Mutex<Queue>,
     /// Held while a file is written, so that the record of its damage flag stays accurate.
     writing: Mutex<()>,
+    /// A file has found no space since [`Self::or_release`] last looked.
+    lacks_space: AtomicBool,
 }
 
 /// The index files that have yet to be written.
@@ -91,6 +96,7 @@ impl IndexWriter {
             finishing: Mutex::default(),
             queue: Mutex::default(),
             writing: Mutex::default(),
+            lacks_space: AtomicBool::new(false),
         }
     }
 
@@ -154,6 +160,22 @@ impl IndexWriter {
         let mut queue = lock(&self.queue);
         queue.oldest = queue.oldest.max(oldest);
         queue.pending.retain(|pending| pending.segment.id() >= oldest);
+    }
+
+    /// Runs `write`, and once more after deleting the files for future segments if that helps. The
+    /// caller passes the `writer` if it holds that lock.
+    pub(crate) fn or_release(
+        &self,
+        writer: Option<&mut Writer>,
+        write: fn(&Self) -> Result<()>,
+    ) -> Result<()> {
+        let result = write(self);
+        let release = |writer: &mut Writer| {
+            writer.stream.health.check_poison().is_ok() && writer.space.file_pool.release_all()
+        };
+        let is_released = self.lacks_space.swap(false, Ordering::Relaxed)
+            && writer.map_or_else(|| release(&mut self.core.slow_writer()), release);
+        if is_released { write(self) } else { result }
     }
 
     /// Writes the queued index files. A file that cannot be written stays queued, because a scan
@@ -266,7 +288,8 @@ impl IndexWriter {
             file.sync()?;
             self.core.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
         });
-        if written.is_err() {
+        if let Err(e) = &written {
+            self.lacks_space.fetch_or(is_full(e), Ordering::Relaxed);
             // The first error is reported, and the next attempt removes a leftover.
             let _ = self.core.fs.unlink(Dir::Tmp, &name);
         } else if segment.is_unlinked() {

@@ -13,14 +13,17 @@ use std::{
     io::{self, ErrorKind},
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use super::scrubs::ScrubRecords;
+use super::{
+    scrubs::ScrubRecords,
+    space::{Claim, Owner},
+};
 use crate::{
-    batch::groups::GroupNumber,
+    batch::{PAGE, groups::GroupNumber},
     directory::{self, WritePermit},
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, Kind},
@@ -43,6 +46,8 @@ pub(super) struct SnapshotFiles {
     pub(super) scrubs: ScrubRecords,
     /// Whether this process holds the directory lock until `permit` is revoked.
     is_owner: bool,
+    /// The open log, once it has started.
+    pub(super) owner: OnceLock<Weak<dyn Owner>>,
     cached: Mutex<Option<Listing>>,
     /// The number to use in the name of the next unfinished file.
     next_part: AtomicU64,
@@ -55,9 +60,15 @@ impl SnapshotFiles {
             permit: Default::default(),
             scrubs: Default::default(),
             is_owner,
+            owner: OnceLock::new(),
             cached: Default::default(),
             next_part: Default::default(),
         }
+    }
+
+    /// Returns the means for one snapshot to get its space.
+    pub(super) fn claim(&self) -> Claim {
+        Claim::new(self.permit.clone(), self.owner.get().cloned())
     }
 
     /// Returns the path of a file, for error messages.
@@ -113,14 +124,18 @@ impl SnapshotFiles {
 
     /// Creates a file with an unused temporary name. It is in `snapshots/` so that the final rename
     /// does not cross file systems.
-    pub(super) fn create(&self, snapshot: SnapshotName) -> Result<(Arc<dyn File>, String)> {
+    pub(super) fn create(
+        &self,
+        snapshot: SnapshotName,
+        claim: &mut Claim,
+    ) -> Result<(Arc<dyn File>, String)> {
         let mut tries = 0;
         loop {
             let number = self.next_part.fetch_add(1, Ordering::Relaxed);
             let name = unfinished_name(&snapshot.file_name(), number);
             debug_assert_eq!(SnapshotName::parse(&name), None, "{name} would pass for complete");
             tries += 1;
-            match self.permit.run(|| self.fs.create(Dir::Snapshots, &name)) {
+            match claim.run(PAGE, || self.fs.create(Dir::Snapshots, &name)) {
                 Ok(file) => return Ok((file, name)),
                 // The name belongs to a leftover file or another store's writer. Try the next one.
                 Err(e) if e.kind() == ErrorKind::AlreadyExists && tries < NAME_TRIES => {}
@@ -130,16 +145,25 @@ impl SnapshotFiles {
     }
 
     /// Gives a complete file of `len` bytes its final name.
-    pub(super) fn rename(&self, unfinished: &str, to: SnapshotName, len: u64) -> io::Result<()> {
+    pub(super) fn rename(
+        &self,
+        unfinished: &str,
+        to: SnapshotName,
+        len: u64,
+        claim: &mut Claim,
+    ) -> io::Result<()> {
         let name = to.file_name();
         debug_assert_eq!(SnapshotName::parse(&name), Some(to), "a listing would miss {name}");
         debug_assert_eq!(SnapshotName::parse(unfinished), None, "{unfinished} is already final");
         let rename = || self.fs.rename((Dir::Snapshots, unfinished), (Dir::Snapshots, &name));
         // After an error the file may have either name, so the next call lists the directory.
-        self.permit.run(rename).inspect_err(|_| self.invalidate())?;
+        claim.run(PAGE, rename).inspect_err(|_| self.invalidate())?;
         self.scrubs.forget(to);
         if let Some(listing) = &mut *self.cached() {
             listing.insert(to, len);
+        }
+        if let Some(owner) = self.owner.get().and_then(Weak::upgrade) {
+            owner.record_commit(to.group);
         }
         Ok(())
     }

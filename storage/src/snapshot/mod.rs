@@ -59,6 +59,7 @@ mod keys;
 mod reader;
 mod receiver;
 pub(crate) mod scrubs;
+pub(crate) mod space;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;

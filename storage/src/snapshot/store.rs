@@ -1,6 +1,10 @@
 //! Creates, lists, selects and deletes the snapshot files of one log.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 
@@ -8,6 +12,7 @@ use super::{
     Base, LogStart, SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotReceiver, SnapshotWriter,
     files::{Listing, SnapshotFiles},
     format,
+    space::Owner,
 };
 use crate::{
     batch::groups::GroupNumber,
@@ -18,7 +23,6 @@ use crate::{
     fs::{
         Dir, DirEntry, Fs, Kind,
         disk::is_unreadable,
-        is_known_to_lack,
         reread::{FAILURES_MAX, RETRY_PAUSE},
     },
     group::retention::ObsoleteSnapshots,
@@ -74,6 +78,11 @@ impl SnapshotStore {
         Self { codec: Some(codec), ..self }
     }
 
+    /// Connects this store, its clones and its group stores to the open log.
+    pub(crate) fn set_owner(&self, owner: Weak<dyn Owner>) {
+        self.files.owner.get_or_init(|| owner);
+    }
+
     /// The permit that this store shares with its clones, group stores and writers.
     pub(crate) fn permit(&self) -> &WritePermit {
         &self.files.permit
@@ -94,6 +103,9 @@ impl SnapshotStore {
     /// with the payload and may be up to [`SNAPSHOT_META_MAX`](super::SNAPSHOT_META_MAX) bytes
     /// long.
     ///
+    /// If the disk fills up, the snapshot's calls wait while the open log frees all the space that
+    /// it does not need.
+    ///
     /// # Errors
     /// `TooLarge` if `meta` is too long, `Invalid` if the index exceeds `INDEX_MAX`, and `Io` or
     /// `Full` if the file cannot be written.
@@ -104,22 +116,11 @@ impl SnapshotStore {
     /// Starts receiving a snapshot from a peer. The resulting file has this log's id.
     ///
     /// # Errors
-    /// As for [`SnapshotStore::begin`]. Also returns `Full`, without writing anything, if the
-    /// offered length exceeds the free disk space.
+    /// As for [`SnapshotStore::begin`]. This allocates the offered length, and returns `Full` if
+    /// that fails.
     pub fn receive(&self, offer: SnapshotOffer) -> Result<SnapshotReceiver> {
-        let fs = &self.files.fs;
-        let path = || fs.dir_path(Dir::Snapshots);
-        let free = match fs.free_space_in(Dir::Snapshots) {
-            // The directory was deleted externally. Creating the first file recreates it.
-            Err(e) if e.kind() == io::ErrorKind::NotFound => fs.free_space(),
-            other => other,
-        };
-        let free = free.map_err(|e| Error::io("free space of", path(), e))?;
-        if is_known_to_lack(free, offer.len) {
-            let source = io::Error::from(io::ErrorKind::StorageFull);
-            return Err(Error::Full { op: "receive a snapshot into", path: path(), source });
-        }
-        let writer = self.begin(offer.id, &offer.meta)?;
+        let mut writer = self.begin(offer.id, &offer.meta)?;
+        writer.allocate(offer.len)?;
         Ok(SnapshotReceiver::new(writer, offer))
     }
 

@@ -33,13 +33,14 @@ use super::{
         CHUNK_HEADER_LEN, FileLayout, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, chunk_header,
         encode_closing,
     },
+    space::Claim,
 };
 use crate::{
     batch::SnapshotMark,
     entry::{EntryId, INDEX_MAX},
     envelope::{self, Codec, Mode, SnapshotPart},
     error::{Error, InvalidBatch, Result},
-    fs::{Dir, File, SyncPoint, paced::write_in_steps},
+    fs::{Dir, File, SyncPoint, is_full, paced::write_in_steps_with, read_full, write_full},
 };
 
 /// Writes the payload of a snapshot; see [`SnapshotStore::begin`].
@@ -51,6 +52,9 @@ pub struct SnapshotWriter {
     store: SnapshotStore,
     file: Arc<dyn File>,
     unfinished: String,
+    claim: Claim,
+    /// A write has failed for lack of space, and has succeeded when it was repeated.
+    has_repeated: bool,
     codec: Codec,
     header: SnapshotHeader,
     header_crc: u32,
@@ -87,12 +91,15 @@ impl SnapshotWriter {
         let (header, meta) = Self::header_and_meta(&store, &codec, id, meta)?;
         let (raw, header_crc) = header.encode();
         let front = [&raw[..], &meta].concat();
-        let (file, unfinished) = store.files.create(store.name(id))?;
+        let mut claim = store.files.claim();
+        let (file, unfinished) = store.files.create(store.name(id), &mut claim)?;
         let chunk_size = store.chunk_size as usize;
         let mut writer = Self {
             store,
             file,
             unfinished,
+            claim,
+            has_repeated: false,
             codec,
             header,
             header_crc,
@@ -144,6 +151,12 @@ impl SnapshotWriter {
         header.meta_len = u32::try_from(field.len()).expect("the caller has checked the length");
         header.meta_crc = crc32fast::hash(&field);
         Ok((header, field))
+    }
+
+    /// Allocates the space for a payload of `len` bytes. The complete file is always longer.
+    pub(super) fn allocate(&mut self, len: u64) -> Result<()> {
+        let allocated = self.claim.run(len, || self.file.allocate(len));
+        allocated.map_err(|e| Error::io("receive a snapshot into", self.path(), e))
     }
 
     /// Returns the id of the last entry that the snapshot covers.
@@ -199,6 +212,7 @@ impl SnapshotWriter {
             file_crc: self.file_hasher.clone().finalize(),
         };
         let raw = trailer.encode(self.header_crc);
+        let trailer_offset = self.offset;
         self.append(&raw).map_err(|e| Error::io("write", &path, e))?;
         assert_eq!(
             FileLayout::new(&self.header, self.stored_len).map(|layout| (
@@ -216,9 +230,13 @@ impl SnapshotWriter {
         if !self.store.omitted_sync.is(SyncPoint::Snapshot) {
             files.permit.run(|| self.file.sync()).map_err(|e| Error::io("sync", &path, e))?;
         }
+        if self.has_repeated {
+            let verified = self.read_back(trailer_offset, trailer.file_crc);
+            verified.map_err(|e| Error::io("write", &path, e))?;
+        }
         let path = self.store.path(name);
         files
-            .rename(&self.unfinished, name, self.offset)
+            .rename(&self.unfinished, name, self.offset, &mut self.claim)
             .map_err(|e| Error::io("rename", &path, e))?;
         self.renamed = true;
         // DURABILITY: the rename must be durable before the caller writes the mark to the log.
@@ -227,6 +245,23 @@ impl SnapshotWriter {
             synced.map_err(|e| Error::io("sync directory of", &path, e))?;
         }
         Ok(SnapshotMark { id: self.id(), size: self.offset, crc: trailer.file_crc })
+    }
+
+    /// Checks the first `len` bytes of the file. On NFS, the error of a write can be the only report
+    /// that earlier ones were lost.
+    fn read_back(&self, len: u64, crc: u32) -> io::Result<()> {
+        let mut hasher = Hasher::new();
+        let mut piece = vec![0; self.header.chunk_size as usize];
+        for offset in (0..len).step_by(piece.len()) {
+            piece.truncate(usize::try_from(len - offset).unwrap_or(usize::MAX));
+            let read = read_full(&*self.file, &mut piece, offset)?;
+            hasher.update(&piece[..read]);
+        }
+        if hasher.finalize() == crc {
+            return Ok(());
+        }
+        let why = "the file system lost data while it was full; take the snapshot again";
+        Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 
     /// Fails with `Poisoned` if an earlier write has failed.
@@ -298,7 +333,16 @@ impl SnapshotWriter {
     /// Appends `bytes` to the file, and records any error in `failed`.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.offset + bytes.len() as u64;
-        let done = self.store.files.permit.run(|| write_in_steps(&*self.file, bytes, self.offset));
+        let Self { store, file, claim, has_repeated, .. } = self;
+        let done = write_in_steps_with(&**file, bytes, self.offset, |piece, offset| {
+            claim.run(piece.len() as u64, || {
+                write_full(&**file, piece, offset).inspect_err(|_| *has_repeated = true)
+            })
+        });
+        if done.as_ref().is_err_and(is_full) {
+            // The file has the log's spare space now. If this fails, dropping the writer frees it.
+            let _ = store.files.permit.run(|| file.truncate(0));
+        }
         match &done {
             Ok(()) => self.offset = end,
             Err(e) => self.failed = Some(format!("write {}: {e}", self.unfinished)),

@@ -9,6 +9,8 @@
 //! With groups, the file grows only a little ahead of the rewrite pool. On a full disk, a segment
 //! grows a little longer to take all live entries of an old one.
 
+use std::sync::Arc;
+
 use crate::{batch::PAGE, options::reserve_of};
 
 /// A file grows by this multiple of the log's data, so that a new log reaches the default segment
@@ -32,6 +34,8 @@ pub(crate) struct Sizing {
     sealed_len: u64,
     /// The position from which data counts toward the growth of files.
     growth_start: u64,
+    /// Each snapshot for which the log has given up space holds a clone while it is being written.
+    pub(crate) claims: Arc<()>,
 }
 
 impl Sizing {
@@ -73,8 +77,16 @@ impl Sizing {
         self.growth_start = self.position(written);
     }
 
+    pub(crate) fn is_yielding(&self) -> bool {
+        Arc::strong_count(&self.claims) > 1
+    }
+
     /// The length to allocate for a file that needs room up to `end`.
     pub(crate) fn file_len(&self, end: u64, written: u64) -> u64 {
+        if self.is_yielding() {
+            let len = end.saturating_add(GROWTH_MIN).min(self.segment_len);
+            return len.max(end).next_multiple_of(PAGE);
+        }
         let data_len = self.position(written) - self.growth_start;
         let len = end.saturating_add(data_len.saturating_mul(GROWTH_FACTOR).max(GROWTH_MIN));
         if len > self.segment_len / 2 {

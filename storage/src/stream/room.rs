@@ -5,7 +5,7 @@
 //!             ╰ write offset            ╰ `Sizing::file_len` ╰ `Sizing::segment_len`
 //! ```
 
-use std::{io::ErrorKind, time::Duration};
+use std::{io::ErrorKind, sync::Arc, time::Duration};
 
 use super::{Stream, stall::IoSlot};
 use crate::{
@@ -149,7 +149,16 @@ impl Stream {
 
     /// Whether the log has written enough to allocate whole segments, and to recycle their files.
     pub(crate) fn is_large(&self) -> bool {
-        self.next_file_len() == self.segment_len()
+        self.next_file_len() == self.segment_len() && !self.is_yielding()
+    }
+
+    /// Makes the log take only the space that it needs, until the result is dropped.
+    pub(crate) fn yield_space(&self) -> Arc<()> {
+        Arc::clone(&self.sizing.claims)
+    }
+
+    pub(crate) fn is_yielding(&self) -> bool {
+        self.sizing.is_yielding()
     }
 
     /// Makes the files grow like those of a new log again.

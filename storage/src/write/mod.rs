@@ -115,6 +115,7 @@ impl Wal {
         let preallocation = Arc::new(Preallocation::new(core.clone()));
         let reclamation =
             Arc::new(Reclamation::new(rotation.clone(), preallocation.clone(), indexes.clone()));
+        core.snapshots.set_owner(Arc::<Reclamation>::downgrade(&reclamation));
         Self {
             requests: Requests::new(rotation.clone(), reclamation.clone()),
             instance: INSTANCES.fetch_add(1, Ordering::Relaxed),

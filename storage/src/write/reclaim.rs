@@ -13,7 +13,7 @@
 //! | A quiet, small log | `Shrink` | None |
 //! | A throttled write | `CatchUp` | Twice its length |
 //! | `Log::reclaim` | `Tidy` if there is no worker, then `Release` | The sealed segments |
-//! | A full disk, for the worker, a write, `Log::reclaim` or an open | `Resume` | None |
+//! | A full disk, for the worker, a write, a snapshot, `Log::reclaim` or an open | `Resume` | None |
 //! | A batch that borrows space | `Borrow` | None |
 //!
 //! The last two are *passes*, which may use the ballast and during which new entries wait.
@@ -29,6 +29,7 @@ mod relocate;
 mod rewrite;
 mod round;
 mod shrink;
+mod snapshots;
 mod usage;
 
 use std::{

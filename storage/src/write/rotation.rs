@@ -357,7 +357,9 @@ impl<'a> Rotator<'a> {
             self.rotation.deleter.shorten(oversized);
         }
         if !core.options.background {
-            core.report("write index files", self.rotation.indexes.write_pending());
+            let writer = Some(&mut *self.writer);
+            let written = self.rotation.indexes.or_release(writer, IndexWriter::write_pending);
+            core.report("write index files", written);
         }
         // No sync may follow, and the tail can be much larger than the cache's limit.
         drop(core.read_shared.evict(self.writer.stream.offsets().stable_end()));

@@ -7,6 +7,7 @@ mod passes;
 mod requests;
 mod safeguards;
 mod sealing;
+mod snapshots;
 
 use std::{
     collections::BTreeMap,

@@ -16,6 +16,7 @@ use crate::{
     core::reserve::SpaceReserve,
     cpu::yielding,
     error::{Error, Result},
+    maintenance::index_files::IndexWriter,
     write::{Wal, preallocate::zero_fill_active, reclaim::Pacer},
 };
 
@@ -110,7 +111,10 @@ impl Worker {
         }
         wal.preallocation.run(is_idle.then_some(self.writes));
         if audits || !wal.indexes.has_failed() {
-            wal.report("write index files", wal.indexes.write_pending());
+            wal.report(
+                "write index files",
+                wal.indexes.or_release(None, IndexWriter::write_pending),
+            );
         }
         self.evict_batches(wal, now);
         wal.rotation.release_staged_tails();

@@ -77,11 +77,12 @@ impl SpaceReserve {
             return Free::TooLittle;
         }
         let wanted = self.waiters.demand().map_or(0, |request| self.missing_len(stream, request));
+        let wanted = wanted.max(self.claimed_len);
         let least = self.layout(stream).resume_len().saturating_sub(stream.unused_len());
         let least = least.max(wanted);
         if least > 0 && lacks_space(&*self.fs, least) {
             Free::TooLittle
-        } else if lacks_space(&*self.fs, 2 * stream.segment_len().max(wanted)) {
+        } else if lacks_space(&*self.fs, stream.segment_len().max(wanted).saturating_mul(2)) {
             Free::Enough
         } else {
             Free::Ample

@@ -93,7 +93,7 @@ impl SpaceReserve {
         // The pool doubles with the entries, except in a small log, whose size matters more.
         let doubled = self.entry_len.saturating_sub(4 * step).min(room);
         let doubled = doubled.min(stream.options.segment_size);
-        (least, if self.is_full() { least } else { doubled.max(least) })
+        (least, if self.is_full() || stream.is_yielding() { least } else { doubled.max(least) })
     }
 
     fn shrink_pool(&mut self, stream: &Stream) {

@@ -110,6 +110,19 @@ impl SpaceReserve {
         is_requested
     }
 
+    /// Makes the disk count as full, and the next pass free `len` bytes for a snapshot. Returns
+    /// false if the log's own volume has room for them, so that `snapshots/` must be on another.
+    pub(crate) fn enter_pass_for(&mut self, stream: &mut Stream, len: u64) -> bool {
+        // A write can need more than an allocation of its length, for example on btrfs.
+        let len = len.saturating_add(stream.segment_len());
+        let is_short = lacks_space(&*self.fs, len);
+        if is_short {
+            self.claimed_len = len;
+            self.record(stream, DiskEvent::AllocationFailed);
+        }
+        is_short
+    }
+
     /// Like [`Self::begin_pass`], for a pass that frees all that it can.
     pub(crate) fn begin_complete_pass(&mut self, stream: &mut Stream) {
         self.begin_pass(stream);
@@ -136,6 +149,7 @@ impl SpaceReserve {
         self.record(stream, DiskEvent::PassEnded(result));
         self.full.advice = advice;
         self.full.probed_free = None;
+        self.claimed_len = 0;
         self.pass_count += 1;
         self.was_pass_held = result == Err(Obstacle::Hold);
         self.assess_waiters(stream);

@@ -266,9 +266,7 @@ fn file_system_type(file: &fs::File) -> Option<u32> {
 
 /// Returns the bytes that are known to be available to this process on the file system of `dir`.
 pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
-    let stat = fstatvfs(dir)?;
-    let is_ext4_root = file_system_type(dir) == Some(EXT4) && rustix::process::geteuid().is_root();
-    Ok(free_bytes(&stat, is_ext4_root))
+    Ok(free_bytes(&fstatvfs(dir)?, false))
 }
 
 /// Returns the most that an allocation by any process can get, if there is such a limit. XFS and

@@ -10,7 +10,7 @@
 //! refills. The exception is a segment whose index file was deleted or damaged since the open.
 
 use super::Rotation;
-use crate::{error::Result, group::SpaceClass};
+use crate::{error::Result, group::SpaceClass, maintenance::index_files::IndexWriter};
 
 impl Rotation {
     /// Records the damage that reads have found, as far as that is possible now.
@@ -20,7 +20,8 @@ impl Rotation {
         if has_urgent && self.core.writer().allows_upkeep() {
             self.core.report("record damage", self.record_urgent_damage());
         }
-        self.core.report("flag index files", self.indexes.update_flags());
+        self.core
+            .report("flag index files", self.indexes.or_release(None, IndexWriter::update_flags));
     }
 
     /// Gives each segment with urgent damage a durable index file with the damage flag.
@@ -33,8 +34,8 @@ impl Rotation {
             self.rotator().rotate_if_active(active, SpaceClass::Entries)?;
         }
         self.indexes.finish_rotations();
-        self.indexes.write_pending()?;
-        self.indexes.update_flags()?;
+        self.indexes.or_release(None, IndexWriter::write_pending)?;
+        self.indexes.or_release(None, IndexWriter::update_flags)?;
         damaged.remove_urgent(&urgent);
         Ok(())
     }

@@ -1,0 +1,65 @@
+//! What the log does for the snapshots in its directory; see `snapshot::space`.
+
+use std::{sync::Arc, time::Instant};
+
+use super::{Proof, Reclamation};
+use crate::{
+    batch::groups::GroupNumber,
+    core::{Writer, reserve::SpaceReserve},
+    error::Result,
+    snapshot::space::{Effort, Owner},
+};
+
+impl Owner for Reclamation {
+    fn yield_space(&self, effort: Effort, len: u64) -> Option<Arc<()>> {
+        let core = self.rotation.core();
+        let claim = core.with_space(|space, stream| {
+            // A snapshot can outlive the directory lock.
+            stream.health.check_poison().ok()?;
+            space.file_pool.release_all();
+            Some(stream.yield_space())
+        })?;
+        if effort != Effort::SpareFiles {
+            core.report("reclaim space", self.reclaim_for_snapshot(effort, len));
+        }
+        Some(claim)
+    }
+
+    fn record_commit(&self, group: GroupNumber) {
+        if group == 0 {
+            return;
+        }
+        let mut writer = self.rotation.core().writer();
+        // A removal deletes the files that exist when it is proven durable.
+        if writer.groups.log(group).is_none()
+            && !writer.retention.has_unproven_snapshots(&(group..=group))
+            && writer.stream.health.check_poison().is_ok()
+        {
+            writer.retention.retry_snapshots([(group, None)].into());
+            self.rotation.deleter().schedule_deletion(&mut writer);
+        }
+    }
+}
+
+impl Reclamation {
+    fn reclaim_for_snapshot(&self, effort: Effort, len: u64) -> Result<()> {
+        let core = self.rotation.core();
+        self.preallocation.release();
+        let mut reclaimer = self.reclaimer();
+        core.health.check_poison()?;
+        if effort == Effort::Obsolete {
+            return reclaimer.delete_released(Proof::Marker);
+        }
+        let mut writer = core.slow_writer();
+        let Writer { space, stream, last_written, .. } = &mut *writer;
+        if !space.enter_pass_for(stream, len) {
+            return Ok(());
+        }
+        // A snapshot is a write of the application, so the pass may replace the active segment.
+        *last_written = stream.active().id();
+        drop(writer);
+        let result = reclaimer.delete_and_run_pass(Instant::now());
+        core.with_space(SpaceReserve::resume_if_room);
+        result
+    }
+}
