@@ -35,7 +35,6 @@ use crate::{
     metrics,
     payload::Payload,
     resume::Resume,
-    snapshot_trial::SnapshotTrial,
     state_machine::{APPLY_BATCH_COMMANDS, Command, FrozenSnapshot, StateMachine},
     status::StatusCell,
     tasks::Report,
@@ -72,8 +71,6 @@ pub(crate) struct SnapshotJob {
     id: EntryId,
     configuration: Configuration,
     view: Box<dyn FrozenSnapshot>,
-    /// Set if the view is only measured.
-    trial: Option<SnapshotTrial>,
 }
 
 /// Tracks when a snapshot is due, and sends jobs to the snapshot writer thread.
@@ -93,8 +90,6 @@ pub(crate) struct SnapshotTrigger {
     pub(crate) entries_since_snapshot: u64,
     /// When the last snapshot was started, or last reported as overdue.
     pub(crate) quiet_since: Instant,
-    /// The last job was only a trial.
-    pub(crate) is_trial: bool,
 }
 
 impl SnapshotTrigger {
@@ -132,11 +127,7 @@ impl<S: StateMachine> Applier<S> {
         if !self.is_partly_restored {
             self.answer_callers(&[], &[]);
         }
-        // A running snapshot can take the place of a requested one, but a trial cannot.
-        let trigger = &self.snapshot_trigger;
-        let awaits_trial =
-            pass.wants_snapshot && trigger.is_trial && trigger.busy.load(Ordering::Acquire);
-        if !self.apply(pass.target.min(limit))? || limit < pass.target || awaits_trial {
+        if !self.apply(pass.target.min(limit))? || limit < pass.target {
             self.queue.suspend_pass(pass);
             return Ok(false);
         }
@@ -152,13 +143,7 @@ impl<S: StateMachine> Applier<S> {
                     id.index
                 );
             }
-            self.start_snapshot(id, None);
-        }
-        if let Some(trial) = self.queue.take_trial()
-            && trial.may_pass(&self.store)
-            && let Ok(id) = self.reader.id_at(self.status_cell.applied())
-        {
-            self.start_snapshot(id, Some(trial));
+            self.start_snapshot(id);
         }
         self.queue.finish_pass();
         Ok(true)
@@ -324,13 +309,13 @@ impl<S: StateMachine> Applier<S> {
                     last.index
                 );
             }
-            self.start_snapshot(last, None);
+            self.start_snapshot(last);
         }
     }
 
-    /// Starts a snapshot at `last`, the last applied entry, or only its `trial`. Does nothing if one
-    /// is already being written.
-    fn start_snapshot(&mut self, last: EntryId, trial: Option<SnapshotTrial>) {
+    /// Starts a snapshot at `last`, the last applied entry. Does nothing if one is already being
+    /// written.
+    fn start_snapshot(&mut self, last: EntryId) {
         // No entry holds the founding members. A joining node therefore knows no members until it
         // has applied a membership change, and its snapshot would be useless to others.
         if self.configuration.membership.is_empty() {
@@ -343,10 +328,7 @@ impl<S: StateMachine> Applier<S> {
         if trigger.busy.swap(true, Ordering::AcqRel) {
             return;
         }
-        trigger.is_trial = trial.is_some();
-        if trial.is_none() {
-            (trigger.bytes_since_snapshot, trigger.entries_since_snapshot) = (0, 0);
-        }
+        (trigger.bytes_since_snapshot, trigger.entries_since_snapshot) = (0, 0);
         trigger.quiet_since = Instant::now();
         // DURABILITY: a state on disk must not depend on the entries that this snapshot lets the log
         // trim, or the next start would have to restore the snapshot.
@@ -360,7 +342,7 @@ impl<S: StateMachine> Applier<S> {
             return trigger.busy.store(false, Ordering::Release);
         }
         let (configuration, view) = (self.configuration.clone(), self.machine.snapshot());
-        if trigger.jobs.send(SnapshotJob { id: last, configuration, view, trial }).is_err() {
+        if trigger.jobs.send(SnapshotJob { id: last, configuration, view }).is_err() {
             tracing::warn!("cannot take a snapshot: the snapshot writer thread has exited");
         }
     }
@@ -385,9 +367,6 @@ pub(crate) fn write_snapshots(
 impl SnapshotJob {
     /// Does the job, and returns the report for the driver unless it has failed.
     pub(crate) fn run(&self, store: &SnapshotStore) -> Option<Report> {
-        if let Some(trial) = &self.trial {
-            return trial.run(store, &*self.view).then_some(Report::SnapshotFits);
-        }
         let started = Instant::now();
         let written = self.write(store);
         metrics::snapshot_saved(started.elapsed());
@@ -429,7 +408,6 @@ mod tests {
             every_entries: 0,
             entries_since_snapshot: 0,
             quiet_since: started,
-            is_trial: false,
         };
         let at = |seconds| started + Duration::from_secs(seconds);
         let warned: Vec<_> = (0..35).filter(|now| trigger.take_overdue_warning(at(*now))).collect();

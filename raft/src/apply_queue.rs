@@ -19,7 +19,6 @@ use hardlog::{Index, Term};
 use crate::{
     call::{Call, Cutoff, ProposeError},
     message::NodeId,
-    snapshot_trial::SnapshotTrial,
 };
 
 /// An appended proposal whose caller is waiting for the result.
@@ -48,7 +47,6 @@ pub(crate) struct Pass {
 struct State {
     target: Index,
     wants_snapshot: bool,
-    trial: Option<SnapshotTrial>,
     /// Proposals at or before `target`, in index order.
     proposals: VecDeque<PendingProposal>,
     /// Reads at or before `target`, oldest first.
@@ -133,10 +131,6 @@ impl ApplyQueue {
         self.lock().wants_snapshot |= pass.wants_snapshot;
     }
 
-    pub(crate) fn take_trial(&self) -> Option<SnapshotTrial> {
-        self.lock().trial.take()
-    }
-
     pub(crate) fn finish_pass(&self) {
         let mut state = self.lock();
         state.is_in_pass = false;
@@ -191,11 +185,6 @@ impl ApplySender {
     /// Requests a snapshot at the target or later, whether one is due or not.
     pub(crate) fn request_snapshot(&self) {
         self.add_work(|state| state.wants_snapshot = true);
-    }
-
-    /// Requests a trial, which is skipped if a snapshot is being written.
-    pub(crate) fn request_trial(&self, trial: SnapshotTrial) {
-        self.add_work(|state| state.trial = Some(trial));
     }
 
     fn add_work(&self, add: impl FnOnce(&mut State)) {

@@ -30,7 +30,7 @@ pub enum ProposeError {
     /// The command exceeds the size limit or is too large for a voter's log, and was not proposed.
     #[error("the command is too large")]
     TooLarge,
-    /// The node is overloaded or cannot commit, the disks lack room for this large command, or a read
+    /// The node is overloaded or cannot commit, its disk lacks room for this large command, or a read
     /// has timed out. The request had no effect.
     /// [`Status::write_block`](crate::Status::write_block) names a lasting cause.
     #[error("too many requests are pending, or the node cannot serve them now")]
@@ -118,6 +118,14 @@ pub(crate) enum ProposalKind {
     SameBatch,
     /// It waits for as long as the leader makes progress, and its timeout starts at its append.
     Paced,
+    /// Like `Paced`, and it follows another command of the same call.
+    PacedNext,
+}
+
+impl ProposalKind {
+    pub(crate) const fn is_paced(self) -> bool {
+        matches!(self, Self::Paced | Self::PacedNext)
+    }
 }
 
 /// The requests that were received before this tick have timed out.

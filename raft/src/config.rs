@@ -160,7 +160,7 @@ pub enum Mutation {
     /// Logs are compared by their length alone.
     LongerLogWins,
     /// A leader accepts commands however long they will have to wait, and whatever room its
-    /// disks have.
+    /// disk has.
     NoAdmissionControl,
 }
 

@@ -26,7 +26,6 @@ mod admission;
 mod apply_rate;
 mod backlog;
 mod handover;
-mod make_room;
 mod monitor;
 mod output;
 mod peer_records;
@@ -307,8 +306,6 @@ impl Driver {
             self.request_sync(self.log.written());
         }
         self.free_disk_space();
-        self.repeat_room_check();
-        self.snapshot_for_room();
         self.replace_corrupt_snapshot();
         self.tick_repair(out);
         self.transfers.retain(&self.core, out);
@@ -372,7 +369,6 @@ impl Driver {
                     self.trace_snapshot("taken", mark.id);
                 }
             }
-            Report::SnapshotFits => self.on_snapshot_fits(),
             Report::ChunkRead { to, chunk } => {
                 let (from, term) = (self.core.id(), self.core.term());
                 if self.core.role() == RoleName::Leader {
@@ -465,7 +461,6 @@ impl Driver {
         out.counters.extend(self.rollback_guard.durable(self.syncer.durable()));
         self.core.durable(proof);
         self.admit_queued(out);
-        self.send_room_notices(out);
         let Ready { save, send, promises, apply_to, reads, reads_lost, snapshots } =
             self.core.ready();
         self.trace_core_events();

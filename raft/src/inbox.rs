@@ -165,16 +165,11 @@ impl Inbox {
         self.unlock_and_notify(input);
     }
 
-    /// Queues a notice. Unless a command waits for it, the Raft thread sees it by the next tick.
+    /// Queues a notice. The Raft thread sees it by the next tick.
     pub(crate) fn notice(&self, from: NodeId, notice: Notice) {
-        let is_urgent = matches!(notice, Notice::Room(_));
         let mut input = self.lock();
         if !input.closed {
             input.notices.insert((from, notice.kind()), notice);
-        }
-        drop(input);
-        if is_urgent {
-            self.wake();
         }
     }
 

@@ -95,7 +95,6 @@ pub mod sessions;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot_transfer;
-mod snapshot_trial;
 #[doc(hidden)]
 pub mod state_machine;
 pub mod status;

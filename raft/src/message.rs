@@ -178,27 +178,6 @@ pub(crate) enum HandoverNotice {
     Rate(u64),
 }
 
-/// What nodes exchange before a leader appends a large command: see `driver::room`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum RoomNotice {
-    /// The leader has a command of `len` bytes, and asks for the receiver's free space.
-    Request {
-        len: u64,
-        /// The last entry that every member has, unless one of them is down or lags.
-        replicated: Option<Index>,
-    },
-    Reply(FreeSpace),
-}
-
-/// The free space of a log's disk, including what the log holds but does not need.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FreeSpace {
-    /// 0 if the node cannot tell which commands fit.
-    pub(crate) bytes: u64,
-    /// The first entry that the log had not written at that time.
-    pub(crate) next_index: Index,
-}
-
 impl Message {
     /// The message's approximate size for flow control: its payloads plus a fixed overhead.
     #[must_use]

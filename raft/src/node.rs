@@ -369,9 +369,6 @@ impl Runner {
         for (peer, notice) in out.handover.drain(..) {
             self.transport.send_notice(peer, Notice::Handover(notice));
         }
-        for (peer, notice) in out.room.drain(..) {
-            self.transport.send_notice(peer, Notice::Room(notice));
-        }
         if let Some(leader) = out.backpressure.take() {
             self.transport.send_notice(leader, Notice::Backpressure);
         }

@@ -55,8 +55,6 @@ impl TransferTask {
 pub(crate) enum Report {
     /// A snapshot of this node's own state is complete on disk.
     SnapshotTaken(SnapshotMark),
-    /// A snapshot would pass its [`SnapshotTrial`](crate::snapshot_trial::SnapshotTrial).
-    SnapshotFits,
     /// A snapshot chunk was read and can be sent.
     ChunkRead { to: NodeId, chunk: SnapshotChunk },
     /// The snapshot that was being sent is unreadable.

@@ -290,9 +290,6 @@ pub use {
 // For the adapters.
 #[doc(hidden)]
 pub use space::sizing::GrowthForecast;
-// For `hardlog-raft`.
-#[doc(hidden)]
-pub use log::DiskUse;
 
 // Released paths.
 #[doc(hidden)]

@@ -1,5 +1,5 @@
 //! Admission control: a leader refuses a command only if it would miss its deadline, exceed the
-//! memory bound, or not fit on the disks (see `room`).
+//! memory bound, or not fit on its disk (see `room`).
 //!
 //! An entry cannot be withdrawn, so a command that times out after it was appended still costs its
 //! full work. Commands therefore wait in a queue until the `window` predicts that they will finish
@@ -106,7 +106,7 @@ impl Driver {
             } else {
                 proposal.call.mark_received(tick);
                 self.admission.queued_bytes += proposal.data.len() as u64;
-                let queue = usize::from(proposal.kind == ProposalKind::Paced);
+                let queue = usize::from(proposal.kind.is_paced());
                 self.admission.queues[queue].push_back(Queued { proposal, tick });
             }
         }
@@ -126,9 +126,7 @@ impl Driver {
             // The queue releases commands in bursts, which briefly fill the core's buffers.
             Err(Refused::Busy) if has_waiting && !self.core.cannot_answer() => Ok(()),
             // On a slow link, a single message can take so long that the leader counts as blocked.
-            Err(Refused::Busy) if proposal.kind == ProposalKind::Paced && self.is_sending() => {
-                Ok(())
-            }
+            Err(Refused::Busy) if proposal.kind.is_paced() && self.is_sending() => Ok(()),
             checked => checked,
         }
     }
@@ -150,6 +148,7 @@ impl Driver {
         }
         // Commands that are appended between two syncs make batches of even size.
         self.drain_queues(self.is_writing() || self.awaits_sample());
+        out.retry_soon |= self.room.is_pending && self.admission.has_waiting();
         // The apply thread does not wake this one. An overloaded leader has enough work until the
         // next tick, but a window that is still growing would grow only once per tick.
         let is_applying = self.backlog.applied() < self.core.commit();
@@ -217,13 +216,13 @@ impl Driver {
         while let Some(queued) = self.admission.queues[queue].pop_front() {
             let len = queued.proposal.data.len() as u64;
             let verdict = match self.judge(&queued, times, has_appended) {
-                // The accepted commands of a batch must form a prefix.
+                // The accepted commands of a call must form a prefix.
                 _ if lacks_room => Verdict::Refuse(Refused::Busy),
                 Verdict::Append if must_wait => Verdict::Wait,
-                Verdict::Append => match self.check_room(len) {
-                    Fit::Assumed => Verdict::Append,
-                    Fit::Awaited => Verdict::Wait,
-                    Fit::Lacking => {
+                Verdict::Append => match self.reserve_room(len) {
+                    Fit::Yes => Verdict::Append,
+                    Fit::Pending => Verdict::Wait,
+                    Fit::No => {
                         lacks_room = true;
                         Verdict::Refuse(Refused::Busy)
                     }
@@ -232,7 +231,7 @@ impl Driver {
             };
             match verdict {
                 Verdict::Append => {
-                    if queued.proposal.kind != ProposalKind::Paced {
+                    if !queued.proposal.kind.is_paced() {
                         let longest = &mut self.admission.batch_wait_ticks;
                         *longest = (now - queued.tick).max(*longest);
                     }
@@ -241,20 +240,21 @@ impl Driver {
                     has_appended = true;
                 }
                 Verdict::Wait => {
-                    self.prepare_room_check(len);
                     self.admission.queues[queue].push_front(queued);
                     return false;
                 }
                 Verdict::Excess => {
+                    self.end_reservation(len);
                     self.admission.overloaded_until = now.saturating_add(times.margin);
                     queued.proposal.call.answer(Err(ProposeError::Busy));
                 }
                 Verdict::Refuse(refused) => queued.proposal.call.answer(Err(refused.into())),
             }
             self.admission.queued_bytes -= len;
-            let next = self.admission.queues[queue].front();
-            if next.is_some_and(|next| next.proposal.kind != ProposalKind::SameBatch) {
-                return true;
+            match self.admission.queues[queue].front().map(|next| next.proposal.kind) {
+                None | Some(ProposalKind::SameBatch) => {}
+                Some(ProposalKind::PacedNext) if lacks_room => {}
+                Some(_) => return true,
             }
         }
         false
@@ -273,7 +273,7 @@ impl Driver {
             return if is_accepted { Verdict::Append } else { Verdict::Wait };
         }
         let Admission { window, progress_tick, batch_wait_ticks, .. } = &self.admission;
-        let is_paced = queued.proposal.kind == ProposalKind::Paced;
+        let is_paced = queued.proposal.kind.is_paced();
         let since = if is_paced { queued.tick.max(*progress_tick) } else { queued.tick };
         let ticks_left = (timeout - margin).saturating_sub(self.core.ticks() - since);
         let is_strict = self.is_overloaded() && !is_paced;
@@ -327,7 +327,7 @@ impl Driver {
             Err(refused) => return call.answer(Err(refused.into())),
         };
         let now = self.core.ticks();
-        if kind == ProposalKind::Paced {
+        if kind.is_paced() {
             call.mark_received(now);
         }
         call.mark_appended(id);
@@ -347,6 +347,7 @@ impl Driver {
         let fresh = Admission { term, start_index, ..Admission::default() };
         let ended = std::mem::replace(&mut self.admission, fresh);
         self.update_window();
+        self.room.end_term();
         let leader = self.core.leader();
         for queued in ended.queues.into_iter().flatten() {
             queued.proposal.call.answer(Err(ProposeError::NotLeader { leader }));

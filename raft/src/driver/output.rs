@@ -2,7 +2,7 @@
 
 use crate::{
     core::PeerState,
-    message::{HandoverNotice, Message, NodeId, RoomNotice},
+    message::{HandoverNotice, Message, NodeId},
     repair::{RepairRequest, RepairResponse},
     tasks::TransferTask,
 };
@@ -20,8 +20,6 @@ pub(crate) struct Output {
     pub(crate) backpressure: Option<NodeId>,
     /// Offers of leadership and replies to them, with their receivers.
     pub(crate) handover: Vec<(NodeId, HandoverNotice)>,
-    /// Requests for free space and replies to them, with their receivers.
-    pub(crate) room: Vec<(NodeId, RoomNotice)>,
     /// Requests to peers for data that this log is missing.
     pub(crate) repair_requests: Vec<(NodeId, RepairRequest)>,
     /// Responses to peers' repair requests.

@@ -189,16 +189,13 @@ impl Driver {
         let kept = kept.min(self.retention.floor());
         // A faulty entry cannot be sent, so there is no point in retaining it or earlier ones.
         let kept = kept.max(self.last_faulty(index).map_or(0, |faulty| faulty + 1));
-        let given_up =
-            self.room.making.trim_through.map_or(0, |index| end.min(index.saturating_add(1)));
-        let from = if self.full_ticks.is_some() { end } else { kept.max(given_up) };
+        let from = if self.needs_space(self.log.first_log_index()) { end } else { kept };
         from.min(self.transfers.floor())
     }
 
     /// Whether a log that starts at index `first` must give up the entries that it only retains.
     fn needs_space(&self, first: Index) -> bool {
-        self.full_ticks.is_some()
-            || self.room.making.trim_through.is_some_and(|index| first <= index)
+        self.full_ticks.is_some() || self.room.trim_through.is_some_and(|index| first <= index)
     }
 
     /// Recovers from a full disk.

@@ -5,13 +5,13 @@ mod changes;
 mod cluster;
 mod disk_full;
 mod faults;
+mod large;
 mod late_applier;
 mod offline;
 mod policy;
 mod power_cuts;
 mod repair;
 mod requests;
-mod room;
 mod sizes;
 
 use bytes::Bytes;

@@ -97,7 +97,7 @@ impl Handle {
     /// machine's recent rate allows in half the request timeout. Each `done` is called once.
     ///
     /// If the limit on pending requests is reached, an overloaded leader could not finish a command
-    /// in time, or the disks lack room for it, that command and all later ones fail with
+    /// in time, or its disk lacks room for it, that command and all later ones fail with
     /// [`ProposeError::Busy`]. The accepted commands therefore form a prefix.
     pub fn propose_all<D>(&self, commands: impl IntoIterator<Item = (Bytes, D)>)
     where
@@ -114,7 +114,7 @@ impl Handle {
     where
         D: FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     {
-        self.queue_all(commands, ProposalKind::Paced, ProposalKind::Paced);
+        self.queue_all(commands, ProposalKind::Paced, ProposalKind::PacedNext);
     }
 
     /// As [`Handle::propose_paced`], for a command that the caller has checked against what it

@@ -270,7 +270,7 @@ impl Runner {
             Notice::Backpressure => self.driver.on_backpressure(from),
             Notice::Arriving => self.driver.on_arriving(from),
             Notice::Handover(notice) => self.driver.on_handover_notice(from, notice),
-            Notice::Room(notice) => self.driver.on_room_notice(from, notice),
+            Notice::Retired => {}
             // The transport handles these.
             Notice::Number(_) | Notice::Probe => {}
         }

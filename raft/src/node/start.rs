@@ -321,7 +321,6 @@ impl NodeContext {
             every_entries,
             entries_since_snapshot: 0,
             quiet_since: Instant::now(),
-            is_trial: false,
         })
     }
 

@@ -29,7 +29,7 @@ use crate::{
     driver::{Driver, Output},
     error::Error,
     inbox::Inbox,
-    message::{HandoverNotice, Message, NodeId, RoomNotice},
+    message::{HandoverNotice, Message, NodeId},
     node::recovery_steps::peer_needs_new_snapshot,
     repair::{self, RepairRequest, RepairResponse, RepairServer},
     snapshot_transfer::SnapshotTransferWorker,
@@ -69,7 +69,6 @@ struct PeerOutbox {
     /// The leader, if it must be told of backpressure.
     backpressure: Option<NodeId>,
     handover: Vec<(NodeId, HandoverNotice)>,
-    room: Vec<(NodeId, RoomNotice)>,
     /// Repair responses, with their receivers.
     repair_responses: Vec<(ProcessId, RepairResponse)>,
     /// For each peer, the generation of the process that sent its latest request.
@@ -331,7 +330,6 @@ impl NodeProcess {
         self.outbox.repair_requests.extend(out.repair_requests);
         self.outbox.states.extend(out.states);
         self.outbox.handover.extend(out.handover);
-        self.outbox.room.extend(out.room);
         self.outbox.backpressure = out.backpressure.or(self.outbox.backpressure);
         let requester = |node| ProcessId {
             node,
@@ -362,14 +360,6 @@ impl NodeProcess {
 
     pub(super) fn on_handover_notice(&mut self, from: NodeId, notice: HandoverNotice) {
         self.driver.on_handover_notice(from, notice);
-    }
-
-    pub(super) fn take_room_notices(&mut self) -> Vec<(NodeId, RoomNotice)> {
-        std::mem::take(&mut self.outbox.room)
-    }
-
-    pub(super) fn on_room_notice(&mut self, from: NodeId, notice: RoomNotice) {
-        self.driver.on_room_notice(from, notice);
     }
 
     pub(super) fn take_backpressure(&mut self) -> Option<NodeId> {

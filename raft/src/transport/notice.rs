@@ -12,7 +12,7 @@ use crate::{
     codec::{decode_small, encode_small},
     core::PeerState,
     member::Member,
-    message::{HandoverNotice, NodeId, RoomNotice},
+    message::{HandoverNotice, NodeId},
 };
 
 /// The frame number that is reserved for notices.
@@ -49,8 +49,8 @@ pub(crate) enum Notice {
     ReportsArrivals,
     /// An offer of leadership, or the reply to one.
     Handover(HandoverNotice),
-    /// A request for the receiver's free space, or the reply to one.
-    Room(RoomNotice),
+    /// Never sent. Release 0.1.7 uses this number to ask for free space, and needs no reply.
+    Retired,
     /// How the sender protects its data.
     Safeguards(Safeguards),
 }
@@ -80,7 +80,7 @@ impl Notice {
             Self::Arriving => 9,
             Self::ReportsArrivals => 10,
             Self::Handover(_) => 11,
-            Self::Room(_) => 12,
+            Self::Retired => 12,
             Self::Safeguards(_) => 13,
         }
     }
@@ -116,7 +116,7 @@ mod tests {
             Notice::Arriving,
             Notice::ReportsArrivals,
             Notice::Handover(HandoverNotice::Rate(9)),
-            Notice::Room(RoomNotice::Request { len: 9, replicated: Some(4) }),
+            Notice::Retired,
             Notice::Safeguards(Safeguards { encryption: true, application: 5 }),
         ];
         for (kind, notice) in (0..).zip(notices) {
@@ -126,5 +126,7 @@ mod tests {
             bytes[0] = 14;
             assert_eq!(Notice::decode(&bytes), None);
         }
+        let request_for_free_space = [12, 0, 9, 1, 4];
+        assert!(matches!(Notice::decode(&request_for_free_space), None | Some(Notice::Retired)));
     }
 }

@@ -26,7 +26,7 @@ use std::{
     sync::Arc,
 };
 
-use self::waiters::Waiters;
+use self::waiters::{NO_GROUP, Waiters};
 use crate::{
     batch::{PAGE, groups::GroupNumber},
     core::{Wait, wake::Wake},
@@ -117,6 +117,15 @@ impl SpaceRequest {
     /// A request that leaves State and the snapshots as they are.
     pub(crate) const fn new(class: SpaceClass, len: WriteLen) -> Self {
         Self { class, len, group: 0, held_mark: None, state_growth: 0, adds_groups: false }
+    }
+
+    /// A request for the space of entries that are written later.
+    pub(crate) const fn reservation(len: WriteLen) -> Self {
+        Self { group: NO_GROUP, ..Self::new(SpaceClass::Entries, len) }
+    }
+
+    pub(crate) const fn is_reservation(self) -> bool {
+        self.group == NO_GROUP
     }
 
     /// The request once the standby files have been sized for it.

@@ -27,11 +27,7 @@ mod damage;
 use std::{fmt, sync::Arc};
 
 use self::engine::Engine;
-pub use self::{
-    appender::Appender,
-    future::Durable,
-    syncer::{DiskUse, Syncer},
-};
+pub use self::{appender::Appender, future::Durable, syncer::Syncer};
 use crate::{
     batch::{Op, groups::GroupNumber},
     core::{Wait, registry::HandleToken},

@@ -6,37 +6,10 @@ use std::{fmt, sync::Arc};
 
 use super::{Ticket, engine::spawn};
 use crate::{
-    directory::lacks_space,
     error::{Error, Result},
     space::sizing::GrowthForecast,
     write::Wal,
 };
-
-/// A disk that reports no free space is full if it cannot allocate this much.
-const PROBE_LEN: u64 = 128 << 10;
-/// An upper bound for the headers of a single log's segment and index file.
-const SEALING_LEN_MIN: u64 = 64 << 10;
-/// A single log's index file takes about its segment's length divided by this number, at most.
-const INDEX_DIVISOR: u64 = 128;
-
-/// The disk space of a log in bytes, without its snapshots and its ballast.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct DiskUse {
-    /// The free space of the file system, if that is known.
-    pub free: Option<u64>,
-    /// Preallocated space, including the files for future segments.
-    pub unused: u64,
-    /// The free space that is lost if an entry does not fit in the active segment: that keeps its
-    /// reserve, and gets an index file and a successor.
-    pub sealing: u64,
-    /// The sealed segments, including trimmed entries.
-    pub sealed: u64,
-    /// The used part of the active segment.
-    pub active: u64,
-    /// See [`Options::snapshots_kept`](crate::Options::snapshots_kept).
-    pub snapshots_kept: usize,
-}
 
 /// Lets any thread wait for durability. Concurrent waiters share one fdatasync.
 #[derive(Clone)]
@@ -96,42 +69,6 @@ impl Syncer {
     pub fn free_space(&self) -> Result<u64> {
         let fs = &self.wal.fs;
         fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))
-    }
-
-    /// For `hardlog-raft`: measures the space that entries take, and that new ones could use.
-    ///
-    /// # Errors
-    /// `WouldBlock` instead of waiting for another thread's I/O; `Poisoned`.
-    #[doc(hidden)]
-    pub fn try_disk_use(&self) -> Result<DiskUse> {
-        self.wal.check_process()?;
-        let fs = &*self.wal.fs;
-        let reported = fs.free_space().ok();
-        let writer = self.wal.writer_lock.unless_slow()?;
-        self.wal.health.check_poison()?;
-        let len: u64 = writer.stream.chain().iter().map(|segment| segment.disk_len()).sum();
-        let preallocated = writer.stream.unused_len();
-        Ok(DiskUse {
-            // A file system that cannot tell reports 0 too.
-            free: reported.filter(|free| *free > 0 || lacks_space(fs, PROBE_LEN)),
-            unused: preallocated + writer.space.file_pool.disk_len(),
-            sealing: writer.stream.reserve()
-                + SEALING_LEN_MIN
-                + writer.stream.offsets().end() / INDEX_DIVISOR,
-            sealed: len.saturating_sub(writer.stream.active().disk_len()),
-            active: writer.stream.offsets().end(),
-            snapshots_kept: self.wal.options.snapshots_kept,
-        })
-    }
-
-    /// For `hardlog-raft`: starts a short new segment, so that a trim can free the active one.
-    ///
-    /// # Errors
-    /// `Io`, `Full`, `Poisoned`.
-    #[doc(hidden)]
-    pub fn seal_segment(&self) -> Result<()> {
-        self.wal.check_process()?;
-        self.wal.rotator().rotate_to_free_space()
     }
 
     /// For adapters: tells how much space a large write would need. Does not wait for the disk.

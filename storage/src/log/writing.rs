@@ -263,6 +263,19 @@ impl Log {
         Ok(Ticket::new(self.wal(), seq?))
     }
 
+    /// For `hardlog-raft`: allocates the space for the next batch, which has `len` bytes of payloads.
+    ///
+    /// # Errors
+    /// As [`Log::try_write`].
+    #[doc(hidden)]
+    pub fn try_reserve(&self, len: u64) -> Result<()> {
+        let reserved = self.wal().reserve(len, Wait::No);
+        if matches!(reserved, Err(Error::WouldBlock)) {
+            self.engine.start_request_thread();
+        }
+        reserved
+    }
+
     /// Creates an [`Appender`] for the log's current term.
     #[must_use]
     pub fn appender(&self) -> Appender {

@@ -102,9 +102,11 @@ impl PendingWrite<'_> {
         let admission = decide(request, situation);
         match admission {
             Admission::Write => {
-                writer.space.charge(&writer.stream, request);
-                if !self.has_paid {
-                    writer.throttle.charge(request.class, request.len);
+                if !request.is_reservation() {
+                    writer.space.charge(&writer.stream, request);
+                    if !self.has_paid {
+                        writer.throttle.charge(request.class, request.len);
+                    }
                 }
                 if let Some(call) = self.call.take() {
                     writer.space.waiters.remove(call);

@@ -9,13 +9,17 @@ use std::sync::{Arc, MutexGuard, Weak};
 
 use crate::{
     batch::Op,
-    core::{Wait, Writer},
+    core::{
+        Wait, Writer,
+        reserve::{SpaceRequest, waiters::WaiterId},
+    },
     entry::{EntryId, Index, Term},
     error::{Error, InvalidBatch, Result},
     group::{PlannedBatch, SpaceClass, plan_batch},
     maintenance::delete::old_snapshots::marks_in,
     read::published::PublishedLog,
-    stream::health::CLOSED,
+    segment::header::BATCH_LEN_MAX,
+    stream::{WriteLen, health::CLOSED},
     write::{
         Wal,
         admission::{SegmentStep, Step, lock_when_admitted},
@@ -23,6 +27,9 @@ use crate::{
         encode::{Unindexed, stored_len_max},
     },
 };
+
+/// What a batch may hold beside its payloads: headers, the hard state, slots and a marker.
+const RESERVATION_MARGIN: u64 = 128 << 10;
 
 /// The log and the term of an appender.
 pub(crate) struct AppendTarget {
@@ -197,6 +204,48 @@ impl Wal {
                 }
                 Err(e)
             }
+        }
+    }
+
+    /// Takes a batch with `len` bytes of payloads through admission, and then writes nothing.
+    ///
+    /// The space is in the active segment and the rewrite pool, so it serves whichever batch is
+    /// written next. A reservation that is repeated takes no more.
+    ///
+    /// # Errors
+    /// Those of a write of that batch.
+    pub(crate) fn reserve(&self, len: u64, wait: Wait) -> Result<()> {
+        self.check_process()?;
+        // Without a background worker, no other thread would make room.
+        let wait = if self.options.background { wait } else { Wait::Yes };
+        let len = len.saturating_add(RESERVATION_MARGIN).min(BATCH_LEN_MAX);
+        let len = WriteLen::new(usize::try_from(len).expect("a batch fits in memory"), None);
+        let request = SpaceRequest::reservation(len);
+        let run = |writer, step, wait| self.run_or_queue(writer, step, wait);
+        match lock_when_admitted(&self.rotation, wait, |_| Ok(Some(request)), run) {
+            Ok(writer) => {
+                writer.expect("it was not cancelled").space.waiters.remove(WaiterId::RESERVATION);
+                Ok(())
+            }
+            Err(full @ Error::Full { .. }) => {
+                self.leave_trimmed_segment(wait);
+                Err(full)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Starts a new segment if most of the active one is trimmed and the log cannot move its entries.
+    /// Shorter batches would otherwise keep that segment in use, so that no trim could free it.
+    fn leave_trimmed_segment(&self, wait: Wait) {
+        let Ok(writer) = self.writer_lock.unless_slow() else { return };
+        let Writer { stream, space, throttle, .. } = &*writer;
+        let layout = space.layout(stream);
+        let garbage_min = throttle.live.max(2 * layout.resume_len());
+        if !layout.can_rewrite && stream.offsets().end() >= throttle.live + garbage_min {
+            let step = SegmentStep::Rotation(stream.active().id(), SpaceClass::Entries);
+            // If there is no space for that segment, the shorter batches soon fill the disk too.
+            let _ = self.run_or_queue(writer, Step::Segment(step), wait);
         }
     }
 

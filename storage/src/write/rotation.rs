@@ -126,8 +126,6 @@ pub(crate) struct Rotator<'a> {
     _sync_guard: MutexGuard<'a, ()>,
     /// The successor's format.
     format: Format,
-    /// The log is empty, and the successor need not keep its predecessor.
-    needs_space: bool,
 }
 
 /// A successor that is durable under its final name, but not in use yet.
@@ -143,7 +141,7 @@ impl<'a> Rotator<'a> {
         let core = rotation.core();
         let writer = core.slow_writer();
         let format = writer.format();
-        Self { rotation, core, format, needs_space: false, writer, _sync_guard: sync_guard }
+        Self { rotation, core, format, writer, _sync_guard: sync_guard }
     }
 
     pub(super) fn writer(&mut self) -> &mut Writer {
@@ -202,14 +200,6 @@ impl<'a> Rotator<'a> {
     /// Rotates if `segment` is still active, so that concurrent callers create only one successor.
     pub(super) fn rotate_if_active(mut self, segment: SegmentId, class: SpaceClass) -> Result<()> {
         if self.active().id() == segment { self.rotate(class) } else { Ok(()) }
-    }
-
-    /// Rotates to a short file. A single log's old segment is deleted once it has no live entries.
-    pub(crate) fn rotate_to_free_space(mut self) -> Result<()> {
-        self.writer.stream.restart_growth();
-        self.needs_space = !self.format.records_oldest_segment()
-            && self.writer.groups.group0().newest().state.is_empty();
-        self.rotate(SpaceClass::Entries)
     }
 
     /// Rotates to a segment in the given format, unless the active one has it.
@@ -396,9 +386,8 @@ impl<'a> Rotator<'a> {
         // Keep the predecessor even if it has no live entries, because a repair falls back on it.
         // The exception is a successor that replaces the active segment on a full disk. A
         // replacement inherits the same predecessor, so keeping it would prevent its space from
-        // ever being freed. An empty log that rotates to free space gives it up too.
-        let needs_space =
-            self.needs_space || writer.space.is_full() && !handover.seals(self.active());
+        // ever being freed.
+        let needs_space = writer.space.is_full() && !handover.seals(self.active());
         let kept = handover.predecessor.map(|predecessor| predecessor.id);
         let kept = kept.filter(|&id| id >= writer.retention.oldest() && !needs_space);
         let oldest = writer.groups.oldest_live(kept.unwrap_or(id));

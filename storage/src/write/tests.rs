@@ -5,8 +5,8 @@ mod flushes;
 mod lengths;
 mod passes;
 mod requests;
+mod reservations;
 mod safeguards;
-mod sealing;
 mod snapshots;
 
 use std::{

@@ -77,7 +77,6 @@ const RAFT_LAYERS: &[&str] = &[
     "call",
     "error",
     "origin",
-    "snapshot_trial",
     "apply_queue",
     "identity",
     "rollback",

@@ -115,7 +115,6 @@ pub(super) struct TestCluster {
     pub(super) cut: Vec<NodeId>,
     /// Two nodes between which no Raft message arrives.
     pub(super) cut_link: Option<[NodeId; 2]>,
-    pub(super) loses_room_notices: bool,
     pub(super) history: History,
     /// Commands that were acknowledged to their callers.
     pub(super) done: Arc<Mutex<Vec<String>>>,
@@ -143,7 +142,6 @@ impl TestCluster {
             wire: Vec::new(),
             cut: Vec::new(),
             cut_link: None,
-            loses_room_notices: false,
             history: History::default(),
             done: Arc::default(),
             refused: Arc::default(),
@@ -187,7 +185,6 @@ impl TestCluster {
             every_entries: 0,
             entries_since_snapshot: 0,
             quiet_since: Instant::now(),
-            is_trial: false,
         }
     }
 
@@ -423,12 +420,6 @@ impl TestCluster {
     /// Delivers notices and answers repair requests.
     pub(super) fn answer(&mut self) {
         for id in 1..=self.size {
-            for (to, notice) in std::mem::take(&mut self.machine(id).unsent.room) {
-                if self.is_link_up(id, to) && !self.loses_room_notices {
-                    self.machine(to).driver.on_room_notice(id, notice);
-                    self.pump(to);
-                }
-            }
             for (to, state) in std::mem::take(&mut self.machine(id).unsent.states) {
                 if !self.cut.contains(&id) && !self.cut.contains(&to) {
                     self.machine(to).driver.peer_state(id, state);
@@ -564,7 +555,6 @@ impl Machine {
     fn dispatch_output(&mut self, out: Output) -> Vec<Message> {
         self.unsent.repair_requests.extend(out.repair_requests);
         self.unsent.states.extend(out.states);
-        self.unsent.room.extend(out.room);
         self.run_workers(out.transfer_tasks);
         out.send
     }

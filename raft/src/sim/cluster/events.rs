@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use super::{Host, SimCluster};
 use crate::{
     core::PeerState,
-    message::{HandoverNotice, Message, NodeId, RoomNotice},
+    message::{HandoverNotice, Message, NodeId},
     repair::{RepairRequest, RepairResponse},
     sim::{
         Micros,
@@ -39,8 +39,6 @@ pub(super) enum Event {
     Arriving(ProcessId, NodeId),
     /// A process's offer of leadership, or its reply to one, reaches a node.
     Handover(ProcessId, NodeId, HandoverNotice),
-    /// A process's request for free space, or its reply to one, reaches a node.
-    Room(ProcessId, NodeId, RoomNotice),
 }
 
 /// The trace number of a message in flight, and the generation of its sender.
@@ -107,7 +105,6 @@ impl SimCluster {
             Event::Backpressure(from, to) => self.deliver_backpressure(from, to),
             Event::Arriving(from, to) => self.deliver_arriving(from, to),
             Event::Handover(from, to, notice) => self.deliver_handover(from, to, notice),
-            Event::Room(from, to, notice) => self.deliver_room(from, to, notice),
         }
     }
 

@@ -12,7 +12,7 @@ use super::{Host, SimCluster, events::Event};
 use crate::{
     config::Policy,
     core::PeerState,
-    message::{HandoverNotice, NodeId, RoomNotice},
+    message::{HandoverNotice, NodeId},
     sim::{
         network::{Route, chance},
         process::ProcessId,
@@ -47,7 +47,6 @@ impl SimCluster {
         let (states, generation) = (process.take_states(), host.generation);
         let backpressure = process.take_backpressure();
         let handover = process.take_handover_notices();
-        let room = process.take_room_notices();
         if host.is_earlier_release || host.lost_state && self.setting.identity_checks {
             return;
         }
@@ -64,13 +63,6 @@ impl SimCluster {
             let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
             for at in arrivals.into_iter().flatten() {
                 self.schedule(at, Event::Handover(sender, to, notice));
-            }
-        }
-        for (to, notice) in room {
-            let route = Route { from, to, reply: matches!(notice, RoomNotice::Reply(_)) };
-            let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
-            for at in arrivals.into_iter().flatten() {
-                self.schedule(at, Event::Room(sender, to, notice));
             }
         }
         for (to, state) in states {
@@ -139,15 +131,6 @@ impl SimCluster {
             && let Some(process) = self.process(to)
         {
             process.on_handover_notice(sender.node, notice);
-        }
-    }
-
-    pub(super) fn deliver_room(&mut self, sender: ProcessId, to: NodeId, notice: RoomNotice) {
-        if self.receives_notice(sender, to)
-            && let Some(process) = self.process(to)
-        {
-            process.on_room_notice(sender.node, notice);
-            self.round_soon(to);
         }
     }
 

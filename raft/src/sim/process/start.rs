@@ -142,7 +142,6 @@ impl NodeParams {
             every_entries: self.config.snapshot_every_entries,
             entries_since_snapshot: 0,
             quiet_since: Instant::now(),
-            is_trial: false,
         };
         (trigger, taken)
     }

@@ -36,6 +36,8 @@ const LAPSE_FACTOR: u64 = 16;
 /// A write that has room after this many of its passes is *starved*: votes and slots, which may
 /// otherwise ignore reservations on a full disk, keep taking that room.
 const STARVED_PASS_COUNT: u32 = 3;
+/// The group of a request that only allocates space (`Wal::reserve`). No write ends its history.
+pub(super) const NO_GROUP: GroupNumber = GroupNumber::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WaiterId {
@@ -46,6 +48,8 @@ pub(crate) enum WaiterId {
 }
 
 impl WaiterId {
+    pub(crate) const RESERVATION: Self = Self::Attempts { group: NO_GROUP, has_entries: true };
+
     pub(crate) fn of_attempts(group: GroupNumber, class: SpaceClass) -> Self {
         Self::Attempts { group, has_entries: class > SpaceClass::Rewrite }
     }
@@ -266,6 +270,9 @@ impl Waiters {
             }
         }
         self.recount();
+        if self.all.get(&WaiterId::RESERVATION).is_some_and(|waiter| waiter.audits_left == 0) {
+            self.remove(WaiterId::RESERVATION);
+        }
     }
 
     /// The writes that have not lapsed.

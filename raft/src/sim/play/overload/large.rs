@@ -25,12 +25,16 @@ impl Run {
         let len = between(&mut self.cluster.rng, 2 * MIB, 3 * MIB);
         let mut tight = self.cluster.ids();
         tight.retain(|_| chance(&mut self.cluster.rng, 400));
+        // If a quorum cannot store what the leader has appended, their disks are simply full.
+        if tight.len() * 2 >= self.cluster.ids().len() && !tight.contains(&leader) {
+            tight.push(leader);
+        }
         for id in self.cluster.ids() {
             self.limit_free_space(id, if tight.contains(&id) { len / 2 } else { len + 3 * MIB });
         }
         let terms = self.cluster.checks.terms_led();
         let found = self.propose_large(leader, len);
-        let fits = !tight.contains(&leader) && tight.len() * 2 < self.cluster.ids().len();
+        let fits = !tight.contains(&leader);
         let is_expected =
             (found.acknowledged, found.pending, found.unknown) == (u64::from(fits), 0, 0);
         self.serves_within(SECOND, "after a large command")?;

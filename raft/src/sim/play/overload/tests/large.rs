@@ -10,7 +10,7 @@ fn start_nodes(seed: u64, has_safeguard: bool) -> (Run, NodeId) {
 }
 
 #[test]
-fn a_large_command_is_refused_only_if_the_leader_or_a_quorum_lacks_room() {
+fn a_large_command_is_refused_only_if_the_leader_lacks_room() {
     for seed in 0..budget(4, 24) {
         let (mut run, leader) = start_nodes(seed, true);
         assert_eq!(run.large_command(leader), Ok(()), "seed {seed}");
@@ -20,10 +20,9 @@ fn a_large_command_is_refused_only_if_the_leader_or_a_quorum_lacks_room() {
 
 #[test]
 fn only_the_safeguard_keeps_small_commands_flowing() {
-    for (has_safeguard, is_leader_tight) in [(false, false), (true, false), (true, true)] {
+    for has_safeguard in [false, true] {
         let (mut run, leader) = start_nodes(1, has_safeguard);
-        let tight = if is_leader_tight { vec![leader] } else { run.others(leader) };
-        tight.into_iter().for_each(|id| run.limit_free_space(id, MIB));
+        (1..=3).for_each(|id| run.limit_free_space(id, MIB));
         assert_eq!(run.propose_large(leader, 2 * MIB).acknowledged, 0);
         assert_eq!(run.serves_within(SECOND, "").is_ok(), has_safeguard);
     }
@@ -38,13 +37,4 @@ fn the_safeguard_fails_no_large_command_on_disks_with_room() {
             assert_eq!(run.propose_large(leader, MIB).acknowledged, 1, "{has_safeguard}");
         }
     }
-}
-
-#[test]
-fn followers_of_an_earlier_release_cause_no_refusal() {
-    let (mut run, leader) = start_nodes(3, true);
-    for id in run.others(leader) {
-        run.cluster.hosts.entry(id).and_modify(|host| host.is_earlier_release = true);
-    }
-    assert_eq!(run.propose_large(leader, MIB).acknowledged, 1);
 }
