@@ -54,10 +54,21 @@ use hardlog::{Batch, EntryId, Error as LogError, Index, Log, SnapshotMark, Synce
 
 pub(crate) use self::output::Output;
 use self::{
-    admin::PendingAdmin, admission::Admission, backlog::Backlog, handover::Handover,
-    monitor::Monitor, peer_records::PeerRecords, repair::RepairState, replies::DeferredReplies,
-    retention::Retention, rollback_guard::RollbackGuard, room::Room, sizes::LogSizeEstimator,
-    snapshot_retry::SnapshotRetry, trace_events::Unsynced, transfer::Transfers,
+    admin::PendingAdmin,
+    admission::Admission,
+    backlog::Backlog,
+    handover::Handover,
+    monitor::Monitor,
+    peer_records::PeerRecords,
+    repair::RepairState,
+    replies::DeferredReplies,
+    retention::Retention,
+    rollback_guard::RollbackGuard,
+    room::Room,
+    sizes::LogSizeEstimator,
+    snapshot_retry::SnapshotRetry,
+    trace_events::Unsynced,
+    transfer::{LastChunk, Transfers},
 };
 use crate::{
     apply_queue::{ApplySender, PendingProposal, PendingRead},
@@ -74,7 +85,7 @@ use crate::{
     restriction::Restriction,
     rollback::RollbackCounters,
     status::{StatusCell, WriteBlock},
-    tasks::{Report, TransferTask},
+    tasks::Report,
     trace::{EventKind, NodeTracer},
     view::View,
 };
@@ -123,6 +134,7 @@ pub(crate) struct Driver {
     /// The highest index that is committed and locally durable, from the last `Ready`.
     apply_to: Index,
     transfers: Transfers,
+    last_chunk: Option<LastChunk>,
     /// A complete snapshot whose mark has not been written to the log yet.
     unmarked_snapshot: Option<SnapshotMark>,
     /// A snapshot from the leader, to which the next save resets the log.
@@ -214,6 +226,7 @@ impl Driver {
             dispatched: parts.applied,
             apply_to: parts.applied,
             transfers: Transfers::default(),
+            last_chunk: None,
             unmarked_snapshot: None,
             install: None,
             corrupt_snapshot: marked.filter(|id| id.index > parts.applied),
@@ -312,6 +325,7 @@ impl Driver {
         for to in self.transfers.tick(out) {
             self.core.snapshot_failed(to);
         }
+        self.abandon_incoming_snapshot(out);
         self.tick_retention(out);
         self.tick_admin();
         self.tick_requests();
@@ -514,16 +528,11 @@ impl Driver {
         for (to, id, offset) in chunks_wanted {
             self.transfers.on_chunk_request(to, id, offset, out);
         }
-        for (_, chunk) in &chunks {
+        for (from, chunk) in chunks {
             self.monitor.receives_snapshot(chunk.offer.id.index);
             self.yield_to_leader_snapshot(chunk.offer.id.index);
+            self.store_chunk(from, chunk, false, out);
         }
-        let received = chunks.into_iter().map(|(from, chunk)| TransferTask::Received {
-            from,
-            chunk,
-            is_repair: false,
-        });
-        out.transfer_tasks.extend(received);
     }
 
     /// Sends the deferred replies that the durable watermark covers.

@@ -115,6 +115,7 @@ impl SnapshotTransferWorker {
                 }
                 self.received(from, &chunk);
             }
+            TransferTask::Abandon => self.receiving.abandon(),
         }
     }
 

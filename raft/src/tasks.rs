@@ -28,6 +28,8 @@ pub(crate) enum TransferTask {
     Close { to: NodeId },
     /// Store a chunk that the leader sent, or that a repair fetched.
     Received { from: NodeId, chunk: SnapshotChunk, is_repair: bool },
+    /// Delete the partial file of the snapshot that was being received, if there is one.
+    Abandon,
 }
 
 impl TransferTask {
@@ -42,10 +44,11 @@ impl TransferTask {
         queue.push_back(self);
     }
 
-    fn peer(&self) -> NodeId {
+    fn peer(&self) -> Option<NodeId> {
         match self {
-            Self::Offer { to, .. } | Self::SendChunk { to, .. } | Self::Close { to } => *to,
-            Self::Received { from, .. } => *from,
+            Self::Offer { to, .. } | Self::SendChunk { to, .. } | Self::Close { to } => Some(*to),
+            Self::Received { from, .. } => Some(*from),
+            Self::Abandon => None,
         }
     }
 }

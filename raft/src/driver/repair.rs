@@ -24,7 +24,6 @@ use crate::{
         Unavailable, logging,
     },
     status::StatusCell,
-    tasks::TransferTask,
 };
 
 /// Seconds without progress after which a snapshot replaces an applied faulty entry.
@@ -327,8 +326,12 @@ impl Driver {
         }
         if let Some(fetch) = &mut state.fetch {
             (fetch.first_peer, fetch.id) = (None, Some(id));
-            out.transfer_tasks.push(TransferTask::Received { from, chunk, is_repair: true });
+            self.store_chunk(from, chunk, true, out);
         }
+    }
+
+    pub(super) fn fetches_snapshot(&self) -> bool {
+        self.repair.as_ref().is_some_and(|state| state.fetch.is_some())
     }
 
     /// Requests the snapshot chunk at `offset`, now that the previous one is stored.

@@ -67,6 +67,9 @@ impl Driver {
                 }
                 self.keep_or_abandon_save(save_number, why);
                 self.note_shortage(block);
+                if let Some(chunk) = &mut self.last_chunk {
+                    chunk.is_in_the_way |= block == WriteBlock::DiskFull;
+                }
             }
             // A leader proposes no command that a voter's log is known to be too small for. This
             // entry is from before it knew this log's limit, or this node was not a voter then.

@@ -3,15 +3,17 @@
 //! One chunk is in flight at a time, and the follower's reply requests the next. Replies may be
 //! lost, so a stalled transfer is offered again and eventually aborted. The core then probes the
 //! follower again.
+//!
+//! No message ends a transfer for its receiver, which therefore drops one that it no longer needs.
 
 use std::collections::BTreeMap;
 
 use hardlog::{EntryId, Index};
 
-use super::Output;
+use super::{Driver, Output};
 use crate::{
     core::{Core, LogView, progress::Progress},
-    message::NodeId,
+    message::{NodeId, SnapshotChunk},
     tasks::TransferTask,
 };
 
@@ -19,6 +21,8 @@ use crate::{
 const OFFER_RETRY_TICKS: u32 = 15;
 /// Offers without progress after which the transfer is aborted.
 const OFFERS_MAX: u32 = 10;
+/// Ticks without a chunk after which a receiver may delete its partial file.
+const ABANDON_TICKS: u64 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Transfers(BTreeMap<NodeId, Transfer>);
@@ -108,6 +112,42 @@ impl Transfers {
     }
 }
 
+/// The last chunk that this node has received, which may have left a partial file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastChunk {
+    /// The index of its snapshot.
+    index: Index,
+    tick: u64,
+    /// The log has refused a batch for lack of space since then.
+    pub(super) is_in_the_way: bool,
+}
+
+impl Driver {
+    /// Passes a chunk to the worker.
+    pub(super) fn store_chunk(
+        &mut self,
+        from: NodeId,
+        chunk: SnapshotChunk,
+        is_repair: bool,
+        out: &mut Output,
+    ) {
+        let (index, tick) = (chunk.offer.id.index, self.core.ticks());
+        self.last_chunk = Some(LastChunk { index, tick, is_in_the_way: false });
+        out.transfer_tasks.push(TransferTask::Received { from, chunk, is_repair });
+    }
+
+    /// Deletes the partial file of a transfer that has stopped, once the log has the entries of its
+    /// snapshot or needs its space. Until then, the transfer can resume.
+    pub(super) fn abandon_incoming_snapshot(&mut self, out: &mut Output) {
+        let Some(LastChunk { index, tick, is_in_the_way }) = self.last_chunk else { return };
+        let has_stopped = self.core.ticks() - tick >= ABANDON_TICKS && !self.fetches_snapshot();
+        if has_stopped && (index <= self.core.commit() || is_in_the_way) {
+            self.last_chunk = None;
+            out.transfer_tasks.push(TransferTask::Abandon);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,6 +162,7 @@ mod tests {
             TransferTask::SendChunk { to, offset, .. } => format!("chunk {to} {offset}"),
             TransferTask::Close { to } => format!("close {to}"),
             TransferTask::Received { from, .. } => format!("received {from}"),
+            TransferTask::Abandon => "abandon".to_owned(),
         };
         out.transfer_tasks.iter().map(name).collect()
     }

@@ -144,6 +144,32 @@ fn a_follower_trims_its_log_to_make_room_for_the_leaders_snapshot() {
     assert_eq!(cluster.state(full), cluster.state(leader));
 }
 
+#[test]
+fn the_file_of_an_abandoned_transfer_is_deleted() {
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    let leader = cluster.leader().unwrap();
+    let (lagging, other) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    cluster.cut = vec![lagging];
+    cluster.rounds(700);
+    for n in 0..10 {
+        cluster.propose(leader, format!("{n} {}", "x".repeat(2000)));
+        cluster.rounds(2);
+    }
+    cluster.snapshot(leader);
+    cluster.cut.clear();
+    cluster.rounds(40);
+    let disk = cluster.machine(lagging).disk.clone();
+    let has_part =
+        || disk.names(hardlog::fs::Dir::Snapshots).iter().any(|it| it.ends_with(".part"));
+    // The next leader still has the entries.
+    assert!(has_part() && cluster.transfer(leader, other));
+    cluster.settle("caught up");
+    assert!(cluster.machine(lagging).driver.log().snapshot_mark().is_none());
+    cluster.rounds(110);
+    assert!(!has_part());
+}
+
 /// Makes every write to the node's disk fail.
 pub(super) fn fill_disk(cluster: &mut TestCluster, id: u64) {
     let disk = &cluster.machine(id).disk;
