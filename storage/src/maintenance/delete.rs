@@ -57,6 +57,8 @@ enum Writes {
 #[derive(Debug)]
 struct Unclosed {
     segment: Weak<Segment>,
+    /// Outlives `segment` by the close, which takes long if it frees a large file.
+    open: Weak<()>,
     was_awaited: bool,
 }
 
@@ -157,18 +159,17 @@ impl Deleter {
         // The file of a recycled segment is deleted only if the pool releases it.
         let is_due =
             |it: &&mut Unclosed| !it.was_awaited && !writer.space.file_pool.has(&it.segment);
-        // With the last reference here, the close has ended when this returns.
         let mut open = Vec::new();
         for unclosed in lock(&self.unclosed).iter_mut().filter(is_due) {
             unclosed.was_awaited = true;
-            open.extend(unclosed.segment.upgrade());
+            open.push(Weak::clone(&unclosed.open));
         }
         drop(writer);
         // A deletion during an unfinished rotation has left versions that refer to its segment.
         self.indexes.finish_rotations();
         let versions = self.core.read_shared.recent().take_versions();
         drop(versions);
-        let is_read = || open.iter().any(|segment| Arc::strong_count(segment) > 1);
+        let is_read = || open.iter().any(|file| file.strong_count() > 0);
         if self.core.options.has_threads() {
             (0..CLOSE_WAITS)
                 .take_while(|_| is_read())
@@ -294,8 +295,12 @@ impl Deleter {
             failed.push(segment);
         } else {
             let mut unclosed = lock(&self.unclosed);
-            unclosed.retain(|earlier| earlier.segment.strong_count() > 0);
-            unclosed.push(Unclosed { segment: Arc::downgrade(&segment), was_awaited: false });
+            unclosed.retain(|earlier| earlier.open.strong_count() > 0);
+            unclosed.push(Unclosed {
+                segment: Arc::downgrade(&segment),
+                open: Arc::downgrade(&segment.open),
+                was_awaited: false,
+            });
             drop(unclosed);
             // Closing the file frees its space.
             drop(segment);

@@ -96,6 +96,8 @@ pub(crate) struct Segment {
     unlinked: AtomicBool,
     /// Whether a write, sync or read of the file has failed.
     suspect: AtomicBool,
+    /// The last field, so that it is dropped once the file is closed and unmapped.
+    pub(crate) open: Arc<()>,
 }
 
 /// The point at which a segment was sealed.
@@ -136,6 +138,7 @@ impl Segment {
             created_by_process: false,
             unlinked: AtomicBool::new(false),
             suspect: AtomicBool::new(false),
+            open: Arc::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Slow file system calls must not delay `try_write` or readers.
 
+mod closes;
 mod fairness;
 mod flushes;
 mod lengths;

@@ -3,10 +3,7 @@
 mod steps;
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -483,17 +480,13 @@ fn a_pass_waits_for_the_reader_of_a_spare_file_that_was_deleted() {
     // A pass leaves a file that is still in the pool to a later one.
     log.wal().deleter.await_closes();
     log.wal().writer().space.file_pool.release_all();
-    let has_returned = &AtomicBool::new(false);
     let handle_count = std::thread::scope(|scope| {
         scope.spawn(move || {
-            while Arc::strong_count(&segment) == 1 && !has_returned.load(Ordering::Relaxed) {
-                std::thread::yield_now();
-            }
+            std::thread::sleep(Duration::from_millis(50));
+            drop(segment);
         });
         log.wal().deleter.await_closes();
-        let handle_count = weak.strong_count();
-        has_returned.store(true, Ordering::Relaxed);
-        handle_count
+        weak.strong_count()
     });
     assert_eq!(handle_count, 0);
 }
