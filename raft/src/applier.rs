@@ -35,6 +35,7 @@ use crate::{
     metrics,
     payload::Payload,
     resume::Resume,
+    space_watch::SpaceWatch,
     state_machine::{APPLY_BATCH_COMMANDS, Command, FrozenSnapshot, StateMachine},
     status::StatusCell,
     tasks::Report,
@@ -54,6 +55,7 @@ pub(crate) struct Applier<S> {
     pub(crate) queue: Arc<ApplyQueue>,
     pub(crate) reader: LogReader,
     pub(crate) store: SnapshotStore,
+    pub(crate) space_watch: SpaceWatch,
     pub(crate) status_cell: Arc<StatusCell>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) snapshot_trigger: SnapshotTrigger,
@@ -310,6 +312,8 @@ impl<S: StateMachine> Applier<S> {
                 );
             }
             self.start_snapshot(last);
+        } else if self.space_watch.is_due(since, size) {
+            self.start_snapshot(last);
         }
     }
 
@@ -329,6 +333,7 @@ impl<S: StateMachine> Applier<S> {
             return;
         }
         (trigger.bytes_since_snapshot, trigger.entries_since_snapshot) = (0, 0);
+        self.space_watch.restart();
         trigger.quiet_since = Instant::now();
         // DURABILITY: a state on disk must not depend on the entries that this snapshot lets the log
         // trim, or the next start would have to restore the snapshot.

@@ -95,6 +95,7 @@ pub mod sessions;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot_transfer;
+mod space_watch;
 #[doc(hidden)]
 pub mod state_machine;
 pub mod status;

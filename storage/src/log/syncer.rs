@@ -61,7 +61,7 @@ impl Syncer {
         self.wal.health.check_poison()
     }
 
-    /// For adapters: asks the log's file system for its free bytes. 0 may mean that it cannot tell.
+    /// For the other crates: the free bytes of the log's file system. 0 may mean that it cannot tell.
     ///
     /// # Errors
     /// `Io`.

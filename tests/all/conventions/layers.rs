@@ -90,6 +90,7 @@ const RAFT_LAYERS: &[&str] = &[
     "status",
     "snapshot_transfer",
     "driver",
+    "space_watch",
     "applier",
     "node",
     "sessions",

@@ -107,6 +107,22 @@ fn a_refusal_frees_the_applied_entries_also_while_a_member_is_down() {
     }
 }
 
+/// Each node fills its disk to the last command, so that no snapshot fits once it needs one.
+#[test]
+fn a_node_has_a_recent_snapshot_by_the_time_that_its_disk_is_full() {
+    for free in hardlog_effort::budget(14..15, 12..20) {
+        let (mut cluster, leader) = start(1, 4 * MIB);
+        for _ in 0..2 {
+            cluster.propose(leader, "x".repeat(900 << 10));
+            cluster.rounds(6);
+        }
+        set_free(&mut cluster, leader, free * MIB);
+        for count in 0..30 {
+            cluster.settle(&format!("{} {count}", command(700 << 10)));
+        }
+    }
+}
+
 /// A small command follows each snapshot before its trim, and keeps the segment that it is in.
 #[test]
 fn small_commands_do_not_keep_the_space_of_applied_entries_forever() {
