@@ -287,10 +287,6 @@ pub use {
     space::formula::StoreSize,
 };
 
-// For the adapters.
-#[doc(hidden)]
-pub use space::sizing::GrowthForecast;
-
 // Released paths.
 #[doc(hidden)]
 pub use {

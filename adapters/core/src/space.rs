@@ -4,108 +4,64 @@
 //! would block it, and the client's retry would block the next leader, although both have room for
 //! all other commands.
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::io;
 
-use hardlog::{Error, GrowthForecast, Log, Result, Syncer};
+use hardlog::{Error, Log, Result, Syncer};
 
 /// Bytes of a batch reserved for its header, the hard state and the entry around a command.
 const ENTRY_OVERHEAD: u64 = 1024;
 /// A disk that has no room for a smaller write is simply full, which is a shortage.
 const LARGE_LEN_MIN: u64 = 1 << 20;
-/// The age at which a small write measures the free space again.
-const AGE_MAX: Duration = Duration::from_millis(100);
 
-/// The size limit of a log, and the latest measurement of its free space.
-#[derive(Debug)]
+/// The size limit of a log, and the means to allocate its space.
+#[derive(Clone, Debug)]
 pub struct Space {
     syncer: Syncer,
     large_batch_max: u64,
-    measured: Mutex<Option<Measurement>>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Measurement {
-    /// 0 if the file system cannot tell.
-    free: u64,
-    growth: GrowthForecast,
-    at: Instant,
 }
 
 impl Space {
-    /// Measures nothing yet.
+    /// Does no I/O.
     #[must_use]
     pub fn new(log: &Log) -> Self {
-        let large_batch_max = log.large_batch_max();
-        Self { syncer: log.syncer(), large_batch_max, measured: Mutex::default() }
+        Self { syncer: log.syncer(), large_batch_max: log.large_batch_max() }
     }
 
-    /// Asks the file system for its free space.
-    pub fn measure(&self) {
-        let at = Instant::now();
-        let free = self.syncer.free_space().unwrap_or(0);
-        let growth = self.syncer.growth_forecast();
-        let mut measured = self.measured();
-        // Another thread may have measured later and finished first.
-        if measured.is_none_or(|other| other.at <= at) {
-            *measured = Some(Measurement { free, growth, at });
-        }
-    }
-
-    /// Keeps the measurement current after an attempt to write `len` bytes.
-    pub fn measure_after_write(&self, len: u64) {
-        let is_recent = self.measured().is_some_and(|last| last.at.elapsed() < AGE_MAX);
-        if is_large(len) || !is_recent {
-            self.measure();
-        }
-    }
-
-    /// Checks a command of `len` bytes against the limit and the latest measurement. Does no I/O.
+    /// Checks a command of `len` bytes against the size limit. Does no I/O.
     ///
     /// # Errors
-    /// `TooLarge`, `Full`.
-    pub fn check(&self, len: u64) -> Result<()> {
-        check_limit(len, self.large_batch_max)?;
-        let Some(Measurement { free, growth, .. }) = *self.measured() else { return Ok(()) };
-        let needed = growth.space_for(len);
-        if !is_large(len) || free == 0 || needed <= free {
-            return Ok(());
-        }
-        let why = format!(
-            "cannot accept a command of {len} bytes: it needs {needed} free bytes, but the log's \
-             disk has {free}; split the command or free some space"
-        );
-        let source = io::Error::new(io::ErrorKind::StorageFull, why);
-        Err(Error::Full { op: "", path: PathBuf::new(), source })
+    /// `TooLarge`.
+    pub fn check_limit(&self, len: u64) -> Result<()> {
+        check_limit(len, self.large_batch_max)
     }
 
-    /// Adds the needed space to the `Full` of a large write, because that disk may look far from
-    /// full.
-    #[must_use]
-    pub fn with_needed_space(&self, error: Error, len: u64) -> Error {
-        match error {
-            Error::Full { op, path, source } if is_large(len) => {
-                let needed = self.syncer.growth_forecast().space_for(len);
-                let why = format!("{source}; the write needs up to {needed} free bytes");
-                Error::Full { op, path, source: io::Error::new(source.kind(), why) }
-            }
-            other => other,
-        }
-    }
-
-    fn measured(&self) -> MutexGuard<'_, Option<Measurement>> {
-        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Like [`Self::check_limit`], and allocates the space of a [large](is_large) command. That may
+    /// wait for the disk. The space serves whichever batch is written next.
+    ///
+    /// # Errors
+    /// `TooLarge`, and the errors of a write.
+    pub fn reserve(&self, len: u64) -> Result<()> {
+        self.check_limit(len)?;
+        if is_large(len) { self.syncer.reserve(len).map_err(|e| with_len(e, len)) } else { Ok(()) }
     }
 }
 
-/// Whether [`Space::check`] compares a command of `len` bytes with the free space.
+/// Whether [`Space::reserve`] allocates the space for a command of `len` bytes.
 #[must_use]
 pub fn is_large(len: u64) -> bool {
     len >= LARGE_LEN_MIN
+}
+
+/// Adds the length to the `Full` of a large write, because that disk may look far from full.
+#[must_use]
+pub fn with_len(error: Error, len: u64) -> Error {
+    match error {
+        Error::Full { op, path, source } if is_large(len) => {
+            let why = format!("{source}; the write has {len} bytes, and smaller ones may fit");
+            Error::Full { op, path, source: io::Error::new(source.kind(), why) }
+        }
+        other => other,
+    }
 }
 
 /// Checks that the entry of a command of `len` bytes fits a batch of `batch_max` bytes.
@@ -135,9 +91,8 @@ mod tests {
         log.sync()
     }
 
-    /// The check left out the segment that follows a large entry, so the leaders stopped in turn.
     #[test]
-    fn with_the_least_space_that_passes_the_check_a_command_and_later_ones_are_written() {
+    fn with_the_least_space_that_can_be_reserved_a_command_is_written() {
         let lens = [1024, 1500, 3000, 5000, 7000, 9000, 20_000].map(|kib| kib * KIB);
         let cases =
             [0, 2, 12, 22, 27, 40].into_iter().flat_map(|count| lens.map(|len| (count, len)));
@@ -150,17 +105,18 @@ mod tests {
                     if has_groups { groups.add(1) } else { groups.default_log() }.unwrap();
                 (0..earlier_count).for_each(|_| append(&mut log, 256 * KIB).unwrap());
                 let space = Space::new(&log);
+                let used = disk.used();
                 let passes = |free: &u64| {
-                    disk.set_capacity(Some(disk.used() + free));
-                    space.measure();
-                    space.check(len).is_ok()
+                    disk.set_capacity(Some(used + free));
+                    space.reserve(len).is_ok()
                 };
-                let free = (1..).map(|step| step * 64 * KIB).find(passes).unwrap();
+                let free = (1..).map(|step| step * 256 * KIB).find(passes).unwrap();
                 let what =
                     format!("{len} after {earlier_count}, {free} free, groups: {has_groups}");
                 assert!(free <= 2 * (len + len / 4 + 9400 * KIB), "{what}");
+                // Another program takes what is left.
+                disk.set_capacity(Some(disk.used()));
                 append(&mut log, len).expect(&what);
-                (0..32).for_each(|_| append(&mut log, 64 * KIB).expect(&what));
             }
         }
     }

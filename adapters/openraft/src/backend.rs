@@ -73,7 +73,7 @@ pub(crate) struct Backend {
     /// `None` once the log is released. Lock order: this, the log itself, and then any other field.
     log: Mutex<Option<Arc<Mutex<Log>>>>,
     pub(crate) runner: Arc<Runner>,
-    space: Arc<Space>,
+    space: Space,
     /// A number that increases each time the log is opened.
     #[cfg(feature = "v0_9-plain")]
     pub(crate) incarnation: u64,
@@ -100,11 +100,9 @@ pub(crate) struct Backend {
 impl Backend {
     fn new(log: &Log, mode: Mode, timer: Timer) -> Self {
         let runner = Runner::new(log, mode, timer);
-        let space = Arc::new(Space::new(log));
-        space.measure();
         Self {
             log: Mutex::default(),
-            space,
+            space: Space::new(log),
             #[cfg(feature = "v0_9-plain")]
             incarnation: log.incarnation(),
             closing: Mutex::default(),
@@ -169,13 +167,12 @@ impl Backend {
     }
 
     /// Checks that a command with an encoding of `len` bytes fits the log and its disk.
-    pub(crate) fn check_len(&self, len: u64) -> Result<(), Error> {
-        if space::is_large(len) {
-            // An idle node has no append that would notice freed space before the client retries.
-            let space = Arc::clone(&self.space);
-            let _ = self.runner.spawn(Pool::Read, move || space.measure());
+    pub(crate) async fn check_len(&self, len: u64) -> Result<(), Error> {
+        if !space::is_large(len) {
+            return Ok(self.space.check_limit(len)?);
         }
-        Ok(self.space.check(len)?)
+        let space = self.space.clone();
+        Ok(self.runner.run_once(Pool::Read, move || space.reserve(len)).await??)
     }
 
     // ---- writing

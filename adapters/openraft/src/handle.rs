@@ -29,17 +29,18 @@ impl<D, K> StoreHandle<D, K> {
     /// Checks that the log can store `command`, and returns it unchanged. Call it before
     /// `client_write`, because openraft stops the node if an append fails.
     ///
+    /// If the encoding has at least 1 MiB, a worker also allocates its disk space in the log.
+    ///
     /// # Errors
     /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge` if the encoding comes within 1 KiB
-    /// of [`Log::large_batch_max`], and with `Full` if it has at
-    /// least 1 MiB and may not fit the disk. The free space is that of the last append or the last
-    /// such check.
-    pub fn check(&self, command: &D) -> Result<(), Error>
+    /// of [`Log::large_batch_max`], and with `Full` or another error of a write if its space cannot
+    /// be allocated.
+    pub async fn check(&self, command: &D) -> Result<(), Error>
     where
         D: Serialize,
         K: Codec<D>,
     {
-        self.closer.backend.check_len(codec::command_len::<D, K>(command)?)
+        self.closer.backend.check_len(codec::command_len::<D, K>(command)?).await
     }
 
     /// Checks that the store can take a leader's entries. Call it before you pass a request to

@@ -17,7 +17,6 @@ use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
 
 use crate::{
     backend::{Backend, Closer, OpenLog},
-    codec::{self, Codec},
     error::Error,
 };
 
@@ -202,8 +201,8 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
         true
     }
 
-    pub(crate) fn check<D: serde::Serialize, K: Codec<D>>(&self, command: &D) -> Result<(), Error> {
-        self.backend.check_len(codec::command_len::<D, K>(command)?)
+    pub(crate) async fn check_len(&self, len: u64) -> Result<(), Error> {
+        self.backend.check_len(len).await
     }
 
     /// Awaits openraft's `shutdown` and then closes the log.

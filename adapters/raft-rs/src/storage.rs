@@ -73,10 +73,12 @@ impl LogStorage {
     /// Checks that the log can store a proposal. Call it before `propose`, because no node could
     /// save the Ready of a larger one.
     ///
+    /// From 1 MiB on, it allocates the proposal's disk space. Unless the log has that already, this
+    /// waits for the disk as [`Self::save_async`] does, so call both on the node's thread.
+    ///
     /// # Errors
     /// `Log` with `TooLarge` if the proposal comes within 1 KiB of [`Log::large_batch_max`], and
-    /// with `Full` if it has at least 1 MiB and may not fit the disk. Only such a proposal causes a
-    /// system call, which asks for the free space.
+    /// with `Full` or another error of a write if that space cannot be allocated.
     pub fn check_proposal(&self, context: &[u8], data: &[u8]) -> Result<()> {
         self.view.check_proposal(context, data)
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use hardlog::{Index, Log, LogReader, SnapshotStore};
-use hardlog_adapter_core::space::{self, Space};
+use hardlog_adapter_core::space::Space;
 use tikv_raft::{
     GetEntriesContext, StorageError,
     eraftpb::{ConfState, Entry},
@@ -66,7 +66,7 @@ pub(crate) struct View {
     /// One more than the highest requested snapshot index, or 0 if no request is pending.
     pub(crate) wanted: Arc<AtomicU64>,
     pub(crate) offers: Arc<Mutex<Offers>>,
-    pub(crate) space: Arc<Space>,
+    pub(crate) space: Space,
 }
 
 impl View {
@@ -78,16 +78,12 @@ impl View {
             stores_snapshots: true,
             wanted: Arc::default(),
             offers: Arc::default(),
-            space: Arc::new(Space::new(log)),
+            space: Space::new(log),
         }
     }
 
     pub(crate) fn check_proposal(&self, context: &[u8], data: &[u8]) -> Result<()> {
-        let len = context.len() as u64 + data.len() as u64;
-        if space::is_large(len) {
-            self.space.measure();
-        }
-        Ok(self.space.check(len)?)
+        Ok(self.space.reserve(context.len() as u64 + data.len() as u64)?)
     }
 
     pub(crate) fn conf_state(&self) -> Result<(Index, ConfState)> {

@@ -156,7 +156,7 @@ impl LogStorage {
         let ticket = self.write_changes(&changes).map_err(|error| match error {
             Error::Log(error) => {
                 let len = changes.entries.iter().map(|entry| entry.data.len() as u64).sum();
-                self.view.space.with_needed_space(error, len).into()
+                hardlog_adapter_core::space::with_len(error, len).into()
             }
             other => other,
         })?;

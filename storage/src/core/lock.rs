@@ -13,7 +13,6 @@ use super::Writer;
 use crate::{
     error::{Error, Result},
     fs::lock_unpoisoned as lock,
-    space::sizing::GrowthForecast,
 };
 
 #[derive(Debug)]
@@ -21,8 +20,6 @@ pub(crate) struct WriterLock {
     /// Held exclusively by a [`SlowWriter`], and shared by `try_write` until it has `writer`.
     slow_io: RwLock<()>,
     writer: Mutex<Writer>,
-    /// As of the start of the last slow I/O. No other lock is taken while this one is held.
-    forecast: Mutex<GrowthForecast>,
 }
 
 /// The writer lock, held for I/O that may be slow. `try_write` returns `WouldBlock` meanwhile.
@@ -33,8 +30,7 @@ pub(crate) struct SlowWriter<'a> {
 
 impl WriterLock {
     pub(super) fn new(writer: Writer) -> Self {
-        let forecast = Mutex::new(writer.stream.growth_forecast());
-        Self { slow_io: RwLock::new(()), writer: Mutex::new(writer), forecast }
+        Self { slow_io: RwLock::new(()), writer: Mutex::new(writer) }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Writer> {
@@ -48,23 +44,13 @@ impl WriterLock {
 
     pub(super) fn lock_for_slow_io(&self) -> SlowWriter<'_> {
         let slow_io = self.slow_io.write().unwrap_or_else(PoisonError::into_inner);
-        let writer = self.lock();
-        *lock(&self.forecast) = writer.stream.growth_forecast();
-        SlowWriter { writer, _slow_io: slow_io }
+        SlowWriter { writer: self.lock(), _slow_io: slow_io }
     }
 
     /// Takes the lock, or fails with `WouldBlock` if a [`SlowWriter`] has or awaits it.
     pub(crate) fn unless_slow(&self) -> Result<MutexGuard<'_, Writer>> {
         let _no_slow_io = if_free(self.slow_io.try_read()).ok_or(Error::WouldBlock)?;
         Ok(self.lock())
-    }
-
-    /// Does not wait for the disk.
-    pub(crate) fn growth_forecast(&self) -> GrowthForecast {
-        match self.unless_slow() {
-            Ok(writer) => writer.stream.growth_forecast(),
-            Err(_) => *lock(&self.forecast),
-        }
     }
 }
 

@@ -6,8 +6,8 @@ use std::{fmt, sync::Arc};
 
 use super::{Ticket, engine::spawn};
 use crate::{
+    core::Wait,
     error::{Error, Result},
-    space::sizing::GrowthForecast,
     write::Wal,
 };
 
@@ -61,7 +61,7 @@ impl Syncer {
         self.wal.health.check_poison()
     }
 
-    /// For the other crates: the free bytes of the log's file system. 0 may mean that it cannot tell.
+    /// For `hardlog-raft`: the free bytes of the log's file system. 0 may mean that it cannot tell.
     ///
     /// # Errors
     /// `Io`.
@@ -71,11 +71,13 @@ impl Syncer {
         fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))
     }
 
-    /// For adapters: tells how much space a large write would need. Does not wait for the disk.
+    /// For adapters: like `Log::try_reserve`, but waits for the disk as a write does.
+    ///
+    /// # Errors
+    /// As [`Log::write`](super::Log::write).
     #[doc(hidden)]
-    #[must_use]
-    pub fn growth_forecast(&self) -> GrowthForecast {
-        self.wal.writer_lock.growth_forecast()
+    pub fn reserve(&self, len: u64) -> Result<()> {
+        self.wal.reserve(len, Wait::Yes)
     }
 
     /// For adapters: about how many bytes the log keeps only because of `Options::space_budget`.

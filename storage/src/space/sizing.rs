@@ -97,30 +97,6 @@ impl Sizing {
     }
 }
 
-/// For adapters: how a log's files would grow, as of one moment.
-#[derive(Clone, Copy, Debug)]
-pub struct GrowthForecast {
-    pub(crate) segment_len: u64,
-    /// The length that the active segment's file would get if it had to grow.
-    pub(crate) file_len: u64,
-    pub(crate) has_rewrite_pool: bool,
-}
-
-impl GrowthForecast {
-    /// The most free space that a batch of `len` bytes needs, so that later writes succeed too.
-    #[must_use]
-    pub fn space_for(self, len: u64) -> u64 {
-        let Self { segment_len, file_len, has_rewrite_pool } = self;
-        // A segment for the batch alone has room for earlier batches, and its reserve.
-        let own = len.saturating_add(len / 4 + (1 << 20));
-        // The next growth step, or the segment after the batch.
-        let step = file_len.saturating_add(len.saturating_mul(GROWTH_FACTOR + 1));
-        let step = if step > segment_len / 2 { segment_len } else { step };
-        // The pool grows by about as much as the segments.
-        own.saturating_add(step).saturating_mul(if has_rewrite_pool { 2 } else { 1 })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

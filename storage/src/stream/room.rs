@@ -13,10 +13,7 @@ use crate::{
     error::{Error, Result},
     options::{reserve_after, reserve_of},
     segment::{FILL_STEP, length::SPARE_LEN},
-    space::{
-        SEGMENT_LEN_LIMIT,
-        sizing::{GROWTH_MIN, GrowthForecast},
-    },
+    space::{SEGMENT_LEN_LIMIT, sizing::GROWTH_MIN},
 };
 
 /// The most by which a file grows beyond what the rewrite pool covers. On a full disk, entries could
@@ -137,14 +134,6 @@ impl Stream {
     pub(crate) fn next_file_len(&self) -> u64 {
         let end = self.offsets.end() + self.reserve();
         self.sizing.file_len(end, self.written_len()).min(self.segment_len())
-    }
-
-    pub(crate) fn growth_forecast(&self) -> GrowthForecast {
-        GrowthForecast {
-            segment_len: self.segment_len(),
-            file_len: self.next_file_len(),
-            has_rewrite_pool: self.active().header.format.can_rewrite(),
-        }
     }
 
     /// Whether the log has written enough to allocate whole segments, and to recycle their files.

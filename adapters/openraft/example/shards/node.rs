@@ -190,7 +190,7 @@ impl Node {
                 {
                     return Err("a shard with this number exists".into());
                 }
-                shard.raft.check(&command)?;
+                shard.raft.check(&command).await?;
                 let done = shard.raft.client_write(command).await?;
                 if !*done.response() {
                     return Err("the key has moved".into());

@@ -131,7 +131,7 @@ impl Node {
                 json(entries)?
             }
             Request::Set(set) => {
-                self.raft.check(&set)?;
+                self.raft.check(&set).await?;
                 self.raft.client_write(set).await?;
                 Value::Null
             }

@@ -49,7 +49,7 @@ pub(crate) async fn run(dir: &Path) -> Result<u64, BoxError> {
     let (log, _report) = open_log(dir.join("raft-log"), Options::new())?;
     let node = Node::start(1, Arc::default(), NoPeers, Store::open(log)?, Machine(old)).await?;
     node.wait(None).current_leader(1, "elected").await?;
-    node.check(&1)?;
+    node.check(&1).await?;
     let balance = node.client_write(1).await?.data;
     node.close().await?;
     Ok(balance)

@@ -14,7 +14,7 @@ use std::{
 };
 
 use hardlog::{Batch, Class, Entry, EntryId, Error as LogError, Index, Log};
-use hardlog_adapter_core::{append_any_size, shortage::Wait};
+use hardlog_adapter_core::{append_any_size, shortage::Wait, space::with_len};
 
 use super::{
     Backend, COMMITTED,
@@ -89,7 +89,7 @@ impl Backend {
         self.runner.mode == Mode::Threads
             && last.and_then(|last| entries.iter().try_fold(last, follows)).is_some()
             && queued_len + len <= QUEUE_LEN_MAX
-            && self.space.check(len).is_ok()
+            && self.space.check_limit(len).is_ok()
             && self.runner.shortages.allows_waiting()
             && self.why_stuck().is_none()
     }
@@ -169,10 +169,9 @@ impl Backend {
         let next = log.next_log_index();
         let len = payload_len(entries);
         let appended = self.write_with_commit(log, entries, commit);
-        self.space.measure_after_write(len);
         let written = next..log.next_log_index();
         entries.retain(|entry| !written.contains(&entry.index()));
-        appended.map_err(|error| self.space.with_needed_space(error, len))
+        appended.map_err(|error| with_len(error, len))
     }
 
     fn write_with_commit(

@@ -72,8 +72,8 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         self.backend.reader().check_codec::<VoteOf<C>, C::Entry, K>()
     }
 
-    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`. It does not know
-    /// the free disk space.
+    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`. It allocates
+    /// no disk space.
     ///
     /// # Errors
     /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge`.

@@ -176,12 +176,12 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     /// As [`StoreHandle::check`](crate::StoreHandle::check). Call it before `client_write`.
     ///
     /// # Errors
-    /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge` if the command is too large.
-    pub fn check(&self, command: &C::D) -> Result<(), Error>
+    /// As [`StoreHandle::check`](crate::StoreHandle::check).
+    pub async fn check(&self, command: &C::D) -> Result<(), Error>
     where
         K: Codec<C::D>,
     {
-        self.inner.state.check::<C::D, K>(command)
+        self.inner.state.check_len(crate::codec::command_len::<C::D, K>(command)?).await
     }
 
     /// The progress of the recovery, or `None` if the node votes normally.

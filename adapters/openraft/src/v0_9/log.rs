@@ -77,8 +77,8 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         vote.transpose().map_err(|e| Error::decode(ValueKind::Vote, e))
     }
 
-    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`. It does not know
-    /// the free disk space.
+    /// As [`StoreHandle::check`], for a log whose options do not set `batch_max`. It allocates
+    /// no disk space.
     ///
     /// # Errors
     /// `Encode`, `Undecodable`, `Changed`; `Log` with `TooLarge`.

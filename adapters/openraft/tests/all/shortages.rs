@@ -175,22 +175,19 @@ async fn the_check_rejects_a_command_that_does_not_fit_the_disk_until_there_is_s
     let mut store = open(&disk);
     let handle = store.handle();
     let command = "x".repeat(4 << 20);
-    assert!(handle.check(&command).unwrap_err().is_shortage());
-    handle.check(&"x".repeat(1 << 20)).unwrap();
+    assert!(handle.check(&command).await.unwrap_err().is_shortage());
+    handle.check(&"x".repeat(1 << 20)).await.unwrap();
 
-    // An idle store notices the change too.
     disk.set_capacity(Some(9 << 20));
-    while handle.check(&command).is_err() {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    handle.check(&command).await.unwrap();
     let entry = |index| [EntryOf::<C>::new_normal(id(1, 1, index), command.clone())];
     store.blocking_append(entry(0)).await.unwrap();
 
     disk.set_capacity(Some(disk.used() + (1 << 20)));
     let end = async || {
         let cause = handle.shortage().unwrap();
-        assert!(cause.contains("the write needs up to 635"), "{cause}");
-        handle.check(&command).unwrap_err();
+        assert!(cause.contains("the write has 41943"), "{cause}");
+        handle.check(&command).await.unwrap_err();
         disk.set_capacity(None);
     };
     after_waiting(&handle, store.blocking_append(entry(1)), end).await.unwrap();

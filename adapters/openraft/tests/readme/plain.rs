@@ -27,7 +27,7 @@ async fn start(
 }
 
 async fn write(raft: &Raft<Types>, handle: &Handle, command: String) -> Result<(), BoxError> {
-    handle.check(&command)?; // openraft stops a node whose log rejects a command
+    handle.check(&command).await?; // openraft stops a node whose log rejects a command
     raft.client_write(command).await?;
     Ok(())
 }

@@ -144,6 +144,7 @@ async fn write(server: &Server, name: String) -> Result<usize, Refusal> {
     server
         .node
         .check(&name)
+        .await
         .map_err(|error| Refusal { reason: error.to_string(), leader: None })?;
     let response = server.node.client_write(name).await.map_err(|error| Refusal {
         reason: error.to_string(),

@@ -144,20 +144,41 @@ fn the_largest_proposal_that_passes_the_check_fits_the_disk() {
         let check = |len: usize| storage.check_proposal(&[], &data.as_bytes()[..len]);
         disk.set_capacity(Some(disk.used() + free as u64));
         assert!(check(free).unwrap_err().is_full());
-        let largest = (0..free).rev().step_by(4096).find(|len| check(*len).is_ok()).unwrap();
+        let largest = (0..free).rev().step_by(256 << 10).find(|len| check(*len).is_ok()).unwrap();
         assert!(largest >= largest_min, "{largest} of {free}");
         save(largest).unwrap();
     }
 }
 
 #[test]
-fn a_large_write_says_how_much_space_it_needs() {
+fn the_check_counts_spare_files_and_refuses_without_free_space() {
+    let disk = SimFs::new(1);
+    let options = Options::new().segment_size(8 << 20).background(false);
+    let storage = SharedStorage::new(Log::create_on(Arc::new(disk.clone()), options).unwrap());
+    let storage = storage.unwrap();
+    let data = "x".repeat(2 << 20);
+    disk.set_capacity(Some(32 << 20));
+    for index in 1..=60 {
+        if storage.check_proposal(&[], data.as_bytes()).is_err() {
+            storage.save_commit(index - 1).unwrap();
+            storage.compact(index - 1).unwrap();
+            storage.check_proposal(&[], data.as_bytes()).unwrap();
+        }
+        let entries = &[with_data(index, 1, &data)];
+        storage.save(Update { entries, ..Update::default() }).unwrap();
+    }
+    disk.set_capacity(Some(disk.used()));
+    assert!(storage.check_proposal(&[], &vec![7; 40 << 20]).unwrap_err().is_full());
+}
+
+#[test]
+fn a_large_write_that_does_not_fit_states_its_length() {
     let disk = SimFs::new(1);
     let storage = open_shared(&disk).unwrap();
     disk.set_capacity(Some(disk.used() + (1 << 20)));
     let entries = &[with_data(1, 1, &"x".repeat(4 << 20))];
     let error = storage.save(Update { entries, ..Update::default() }).unwrap_err();
-    assert!(error.is_full() && error.to_string().contains("6324224 free bytes"), "{error}");
+    assert!(error.is_full() && error.to_string().contains("has 4194304 bytes"), "{error}");
 }
 
 #[test]

@@ -39,19 +39,6 @@ fn long_batches_survive_power_cuts_in_small_segments() {
 }
 
 #[test]
-fn slow_io_does_not_change_the_growth_forecast() {
-    for (segment_size, group_count) in [(64 << 20, 0), (64 << 10, 500)] {
-        let groups = Groups::create_on(Arc::new(SimFs::new(1)), options(segment_size)).unwrap();
-        let log = groups.default_log().unwrap();
-        drop(groups.add_all(0..group_count).unwrap());
-        let needed = || log.syncer().growth_forecast().space_for(1 << 20);
-        let expected = needed();
-        let _slow = log.wal().slow_writer();
-        assert_eq!(needed(), expected);
-    }
-}
-
-#[test]
 fn state_takes_at_most_an_eighth_of_a_full_segment() {
     let fs = SimFs::new(1);
     let groups = Groups::create_on(Arc::new(fs.clone()), options(64 << 10)).unwrap();

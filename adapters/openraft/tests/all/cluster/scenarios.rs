@@ -298,13 +298,13 @@ async fn check_accepts_only_commands_that_fit_the_log() {
         node.initialize(members(&[1])).await.unwrap();
         node.wait(None).current_leader(1, "elected").await.unwrap();
         let mut largest = "x".repeat(2 << 20);
-        assert_eq!(handle.check(&largest).is_err(), is_limited);
-        if let Err(Error::Log(hardlog::Error::TooLarge { max, .. })) = node.check(&largest) {
+        assert_eq!(handle.check(&largest).await.is_err(), is_limited);
+        if let Err(Error::Log(hardlog::Error::TooLarge { max, .. })) = node.check(&largest).await {
             // The encoding of this string adds three bytes.
             largest.truncate(usize::try_from(max).unwrap() - 3);
         }
         assert_eq!(largest.len() < 2 << 20, is_limited);
-        handle.check(&largest).unwrap();
+        handle.check(&largest).await.unwrap();
         node.client_write(largest).await.unwrap();
         node.close().await.unwrap();
     }
