@@ -256,6 +256,11 @@ impl Fs for DiskFs {
         root.map_or(0, |root| system::rename_blocks(&root) * block_of(Some(&root)))
     }
 
+    #[cfg(target_os = "linux")]
+    fn has_reflinks(&self) -> bool {
+        self.dirs().get(Dir::Root).is_ok_and(|root| system::is_xfs(&root))
+    }
+
     fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         check_name(from.1)?;
         check_name(to.1)?;

@@ -18,7 +18,7 @@ pub mod disk;
 mod file;
 pub(crate) mod forward;
 mod holder;
-mod map;
+pub(crate) mod map;
 pub(crate) mod overlay;
 pub(crate) mod paced;
 mod process;
@@ -251,6 +251,12 @@ pub trait Fs: Send + Sync + fmt::Debug {
     /// that much in reserve for a full disk. 0 by default.
     fn rename_space(&self) -> u64 {
         0
+    }
+
+    /// Returns whether a plain copy of a file shares its written blocks, so that overwriting them
+    /// needs new ones. The log then keeps more in reserve. False by default.
+    fn has_reflinks(&self) -> bool {
+        false
     }
 
     /// Creates a hard link. Use it only for files that are no longer written.

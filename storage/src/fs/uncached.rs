@@ -74,6 +74,7 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Uncached<P> {
         fn is_out_of_inodes(&self) -> bool;
         fn free_space_in(&self, dir: Dir) -> io::Result<u64>;
         fn rename_space(&self) -> u64;
+        fn has_reflinks(&self) -> bool;
         fn block(&self) -> u64;
         fn random(&self) -> io::Result<u64>;
         fn now(&self) -> Duration;

@@ -106,6 +106,7 @@ impl Fs for Leftovers {
         fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>>;
         fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>>;
         fn rename_space(&self) -> u64;
+        fn has_reflinks(&self) -> bool;
         fn sync_dir(&self, dir: Dir) -> io::Result<()>;
         fn check_sync(&self, weak: bool) -> io::Result<()>;
         fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;

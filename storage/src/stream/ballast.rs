@@ -8,7 +8,8 @@
 //!   space.
 //! - With groups, the **rewrite pool** is shrunk step by step to make room for the live entries of
 //!   old segments, and grows back as those segments are deleted. Its last part, which a single log
-//!   has too, is freed only during a rename for which the directory has to grow.
+//!   has too, is freed only during a rename for which the directory has to grow, or to replace
+//!   a standby file whose blocks a reflink copy shares. Such a copy shares no unwritten blocks.
 //!
 //! To *restock* the ballast is to create or grow these files until they have their target sizes. To
 //! *audit* it is to check the files for changes by other programs and repair them. In this module,
@@ -45,7 +46,7 @@ pub(crate) struct Ballast {
     /// The length of a standby file if State is small, and of a step by which the pool shrinks.
     pub(crate) base_len: u64,
     pool: BallastFile,
-    /// The part of the pool that is kept for renames.
+    /// The part of the pool that is kept for renames and reflink copies.
     rename_len: u64,
 }
 
@@ -53,7 +54,8 @@ impl Ballast {
     /// The files are created by restocking, or adopted with [`Self::claim`].
     pub(crate) fn new(fs: &Arc<dyn Fs>, base_len: u64) -> Self {
         let [first, second, pool] = NAMES.map(|name| BallastFile::new(fs, name));
-        let rename_len = fs.rename_space().next_multiple_of(PAGE);
+        let for_copies = if fs.has_reflinks() { 2 * (base_len + base_len / 8) } else { 0 };
+        let rename_len = (fs.rename_space() + for_copies).next_multiple_of(PAGE);
         let fs = Arc::clone(fs);
         let standby = [first, second];
         Self { fs, standby, standby_len: base_len, base_len, pool, rename_len }
@@ -191,9 +193,9 @@ impl Ballast {
         self.rename_len
     }
 
-    /// Frees the space for renames, calls `rename`, and takes back what that has not used. Returns
+    /// Frees the space for renames, runs `call`, and takes back what that has not used. Returns
     /// `None` if there is no such space.
-    pub(crate) fn with_rename_space<T>(&mut self, rename: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn with_rename_space<T>(&mut self, call: impl FnOnce(&mut Self) -> T) -> Option<T> {
         let before = self.pool.len();
         // The file stays, because creating it again could need more space than it frees.
         let len = before.saturating_sub(self.rename_len).max(PAGE);
@@ -201,7 +203,7 @@ impl Ballast {
             return None;
         }
         self.pool.shrink(len);
-        let result = rename();
+        let result = call(self);
         self.pool.grow_toward(before);
         Some(result)
     }
@@ -216,7 +218,16 @@ impl Ballast {
 
     /// A zero-filled standby file for the next segment.
     pub(crate) fn take_standby(&mut self) -> Option<BlankFile> {
-        let blank = self.standby.iter_mut().find_map(BallastFile::take)?;
+        let had_file = self.standby_count() > 0;
+        let blank = self.standby.iter_mut().find_map(BallastFile::take).or_else(|| {
+            // On a full disk, a file with shared blocks can be neither cleared nor created again.
+            let len = self.standby_len;
+            let grow = |it: &mut Self| it.standby[0].grow(len).is_ok();
+            let is_replaced = had_file
+                && self.standby_count() == 0
+                && self.pay_from_pool(|it| it.with_rename_space(grow).unwrap_or(false));
+            is_replaced.then(|| self.standby[0].take())?
+        })?;
         debug_assert!(
             blank.len >= self.standby_len,
             "a standby file has {} bytes instead of {}",

@@ -264,6 +264,10 @@ fn file_system_type(file: &fs::File) -> Option<u32> {
     u32::try_from(kind & i128::from(u32::MAX)).ok()
 }
 
+pub(super) fn is_xfs(file: &fs::File) -> bool {
+    file_system_type(file) == Some(XFS)
+}
+
 /// Returns the bytes that are known to be available to this process on the file system of `dir`.
 pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
     Ok(free_bytes(&fstatvfs(dir)?, false))

@@ -158,7 +158,7 @@ impl<'a> SegmentFactory<'a> {
         };
         let mut refusal = rename()?;
         if let (Some(Error::Full { .. }), Some(ballast)) = (&refusal, &mut ballast) {
-            refusal = ballast.with_rename_space(rename).unwrap_or(Ok(refusal))?;
+            refusal = ballast.with_rename_space(|_| rename()).unwrap_or(Ok(refusal))?;
         }
         if let Some(e) = refusal {
             // If a standby file were deleted, another process could take its space.
