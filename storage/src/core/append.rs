@@ -74,17 +74,13 @@ impl Core {
     /// Writes a marker with the durable sequence number, without a sync. False if it does not fit.
     pub(crate) fn write_marker(&self) -> Result<bool> {
         // The segment may have to be extended for it.
-        self.slow_writer().write_marker()
+        self.slow_writer().write_marker(false)
     }
 }
 
 impl Writer {
-    pub(crate) fn write_marker(&mut self) -> Result<bool> {
-        self.write_marker_as(false)
-    }
-
-    /// Like [`Self::write_marker`]. With `is_last`, no batch will follow the marker.
-    pub(crate) fn write_marker_as(&mut self, is_last: bool) -> Result<bool> {
+    /// With `is_last`, no batch will follow the marker.
+    pub(crate) fn write_marker(&mut self, is_last: bool) -> Result<bool> {
         let seq = self.stream.offsets().seq();
         let marker = self.groups.encode_marker(self.format(), seq, self.retention.oldest(), &[]);
         let copy = self.staged_tail.is_some().then(|| marker.clone());

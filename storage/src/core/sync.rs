@@ -42,7 +42,7 @@ impl Core {
             if writer.groups.has_unmarked_creations() {
                 // DURABILITY: this sync covers the marker. If that cannot be written, the creations
                 // are durable like entries, in one copy, until the next marker or State.
-                let _ = writer.write_marker();
+                let _ = writer.write_marker(false);
             }
             writer.stream.begin_sync()
         };

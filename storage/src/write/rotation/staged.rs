@@ -203,7 +203,7 @@ fn begin(core: &Core, stager: &Stager) -> Result<Option<StagedRotation>> {
     let old = Arc::clone(writer.stream.active());
     stager.attempted.store(old.id(), Ordering::Relaxed);
     // The markers in the tail list the writers since this one, which is right in both files.
-    if !writer.write_marker()? {
+    if !writer.write_marker(false)? {
         return Ok(None);
     }
     let _io = core.read_shared.pending_io.begin(IoSlot::Writer);

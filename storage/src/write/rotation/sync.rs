@@ -64,7 +64,7 @@ impl Rotator<'_> {
         let offsets = self.writer.stream.offsets();
         let is_proven = offsets.synced_marker_seq() >= offsets.seq();
         // On a full disk, the missing proof is not worth a standby file.
-        if is_proven || self.writer.write_marker_as(is_last)? || !self.writer.allows_upkeep() {
+        if is_proven || self.writer.write_marker(is_last)? || !self.writer.allows_upkeep() {
             return Ok(());
         }
         self.rotate(SpaceClass::Vote)
