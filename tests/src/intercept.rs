@@ -254,6 +254,10 @@ impl Fs for Intercepted {
         self.pass(CallKind::Query)?.free_space_in(dir)
     }
 
+    fn has_reflinks(&self) -> bool {
+        self.inner.has_reflinks()
+    }
+
     fn rename_space(&self) -> u64 {
         self.inner.rename_space()
     }
@@ -338,6 +342,10 @@ impl File for Intercepted<dyn File> {
 
     fn is_sole(&self) -> io::Result<bool> {
         self.pass(CallKind::Query)?.is_sole()
+    }
+
+    fn is_deleted(&self) -> io::Result<bool> {
+        self.pass(CallKind::Query)?.is_deleted()
     }
 
     fn inode(&self) -> io::Result<Option<(u64, u64)>> {

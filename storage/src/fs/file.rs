@@ -173,6 +173,14 @@ pub trait File: Send + Sync + fmt::Debug {
         Ok(false)
     }
 
+    /// Like [`File::is_sole`], for a file that has no hard link left.
+    ///
+    /// # Errors
+    /// Any file system error.
+    fn is_deleted(&self) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Returns the device and inode numbers, or `None` if the backend has none, which is the
     /// default. Two open files with equal numbers are the same file. The converse does not hold on
     /// every file system.

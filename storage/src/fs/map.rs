@@ -55,6 +55,11 @@ impl Drop for Reservation {
     }
 }
 
+/// Returns whether the process has a mapping of any log.
+pub(crate) fn exists() -> bool {
+    lock_unpoisoned(&MAPPED).0 > 0
+}
+
 /// A quarter of the address space that the process may use.
 fn mapped_len_max() -> u64 {
     #[cfg(unix)]
@@ -106,9 +111,9 @@ pub(super) fn map(file: &File, maps: &Maps) -> io::Result<Option<Bytes>> {
     // SAFETY: `Mmap` is unsound if bytes that are read through it change or are truncated away.
     // The engine maps only files that it has sealed or renamed into place, and unlinking leaves the
     // mapped inode intact. It shortens a segment only beyond the sealed length, where no reader
-    // looks. It overwrites a file only if it holds the only handle and `is_sole` reports that no
-    // mapping remains. A later open, which cannot see this mapping, deletes the file instead (see
-    // `stream::file_pool`). The directory lock excludes other writers.
+    // looks. It overwrites or empties a file only if it holds the only handle and no mapping of that
+    // remains. A later open, which cannot see this mapping, only unlinks the file (see
+    // `stream::file_pool` and `segment::deleted`). The directory lock excludes other writers.
     let map = unsafe { Mmap::map(file) }?;
     let mapped = Mapped { map, _counted: Maps::clone(maps), _reservation: reservation };
     Ok(Some(Bytes::from_owner(mapped)))

@@ -1,14 +1,18 @@
 //! Deletes the segments and index files that `group::retention` has declared obsolete.
 //!
-//! Obsolete segments stay in the chain until they are deleted. A large file takes long to free,
-//! so the background worker does that without the writer lock, and in steps.
+//! | Step | Locks | |
+//! |---|---|---|
+//! | 1. Wait | | The segment stays in the chain during a hold, and during a backup unless the disk is full |
+//! | 2. Detach | Writer, `deleting` | It leaves the chain. Unless the disk is full, the file pool may take its file |
+//! | 3. Unlink | `deleting` | Its names are removed. After a failure, the next deletion tries again |
+//! | 4. Free | `deleting` | The file is emptied, because another process may have it open (`segment::deleted`) |
 //!
-//! It also frees the *unused space* at the end of a segment that was sealed early, by an open or an
-//! I/O error. Otherwise each of those would cost a whole segment.
-//!
-//! A deletion that fails, or that a hold or a backup defers, is retried later.
+//! A reader in this process delays step 4 until it has finished. Before a pass judges a full disk, it
+//! waits briefly for that. The caller keeps the writer lock throughout only if there is no background
+//! worker, or if a rotation needs the space.
 
 pub(crate) mod old_snapshots;
+mod shorten;
 
 use std::{
     io::ErrorKind,
@@ -28,30 +32,13 @@ use crate::{
     fs::{Dir, lock_unpoisoned as lock},
     layout::{PoolFile, index_name, segment_name},
     maintenance::{index_files::IndexWriter, leftovers::Leftovers},
-    segment::Segment,
-    stream::{
-        file_pool::{FREE_STEP, TrimmedFile},
-        stall::IoSlot,
-    },
+    segment::{Segment, deleted::Pace},
+    stream::stall::IoSlot,
 };
-
-/// A sealed segment is shortened if its unused space exceeds its length divided by this number. A
-/// segment that was filled thus keeps its length, and can be recycled without zero-filling.
-const UNUSED_DIVISOR: u64 = 4;
 
 /// A pass on a full disk waits this many times this long for the readers of deleted segments.
 const CLOSE_WAITS: u32 = 1000;
 const CLOSE_PAUSE: Duration = Duration::from_millis(1);
-
-/// A sealed segment that is worth shortening, and the bytes to keep after its sealed length.
-type Oversized = (Arc<Segment>, u64);
-
-/// Whether other threads can write while a segment is deleted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Writes {
-    Continue,
-    Wait,
-}
 
 /// A segment that has left the chain, and may still have a reader.
 #[derive(Debug)]
@@ -133,7 +120,7 @@ impl Deleter {
         let mut len = 0;
         while continues(len)
             && self.has_deletable_segment()
-            && let Some(deleted) = self.delete_next(self.core.slow_writer(), Writes::Continue)
+            && let Some(deleted) = self.delete_next(self.core.slow_writer(), Pace::Steps)
         {
             len = deleted;
         }
@@ -144,12 +131,6 @@ impl Deleter {
         self.delete_segments(|_| true);
         self.delete_snapshots(ALL_GROUPS, || true);
         self.shorten_segments();
-    }
-
-    /// Frees the unused space of sealed segments without holding the writer lock.
-    pub(crate) fn shorten_segments(&self) {
-        let oversized = self.oversized(&self.core.writer(), usize::MAX);
-        self.shorten(oversized);
     }
 
     /// Waits until the deleted segments are closed, which frees their space. The scrubber or a read
@@ -212,7 +193,7 @@ impl Deleter {
 
     /// Whether obsolete files must be kept for now. A backup's pin is ignored on a full disk, but a
     /// hold (`Groups::hold`) is not.
-    fn is_deferred(&self, is_full: bool) -> bool {
+    pub(crate) fn is_deferred(&self, is_full: bool) -> bool {
         if is_full { self.is_held() } else { self.is_held_or_pinned() }
     }
 
@@ -229,10 +210,9 @@ impl Deleter {
                 || self.is_unlinking.load(Ordering::Acquire))
     }
 
-    /// Queues another attempt for a segment that has left the chain and that the caller failed to
-    /// delete.
-    pub(crate) fn retry_later(&self, segment: Arc<Segment>) {
-        lock(&self.deleting).push(segment);
+    /// Deletes a segment that its successor has replaced. That needs neither step 1 nor step 2.
+    pub(crate) fn delete_replaced(&self, segment: Arc<Segment>) {
+        self.unlink_and_free(segment, Pace::AtOnce, &mut lock(&self.deleting));
     }
 
     /// Whether a segment has left the chain, but could not be deleted.
@@ -243,10 +223,9 @@ impl Deleter {
     fn retry_failed(&self, is_full: bool) {
         let mut failed = lock(&self.deleting);
         if !failed.is_empty() && !self.is_deferred(is_full) {
-            failed.retain(|segment| {
-                let deleted = self.unlink(segment, false);
-                deleted.inspect_err(|e| report(&*self.core.fs, "delete a segment", e)).is_err()
-            });
+            for segment in std::mem::take(&mut *failed) {
+                self.unlink_and_free(segment, Pace::AtOnce, &mut failed);
+            }
         }
     }
 
@@ -254,16 +233,12 @@ impl Deleter {
     pub(crate) fn delete_all(&self, writer: &mut Writer) {
         let _io = self.core.read_shared.pending_io.begin(IoSlot::Writer);
         self.retry_failed(writer.space.is_full());
-        while self.delete_next(&mut *writer, Writes::Wait).is_some() {}
+        while self.delete_next(&mut *writer, Pace::AtOnce).is_some() {}
     }
 
-    /// Removes the oldest segment from the chain if it is obsolete, and recycles or deletes its
-    /// file. Drops `writer` before it unlinks the segment. Returns the segment's length.
-    fn delete_next(
-        &self,
-        mut writer: impl DerefMut<Target = Writer>,
-        writes: Writes,
-    ) -> Option<u64> {
+    /// Takes the oldest segment through all steps if it is obsolete, and returns its length. Drops
+    /// `writer` after step 2.
+    fn delete_next(&self, mut writer: impl DerefMut<Target = Writer>, pace: Pace) -> Option<u64> {
         let io = self.core.read_shared.pending_io.begin(IoSlot::Writer);
         let mut failed = lock(&self.deleting);
         if !has_obsolete(&writer) || self.is_deferred(writer.space.is_full()) {
@@ -279,37 +254,64 @@ impl Deleter {
             .then(|| self.core.read_shared.recent().take_versions());
         let segment = stream.pop_oldest();
         let len = segment.disk_len();
-        let may_move = !writer.space.is_full() && segment.mark_unlinked().is_ok();
-        let is_recycled = may_move && writer.file_pool().recycle(&segment);
+        let is_full = writer.space.is_full();
+        let is_recycled =
+            !is_full && segment.mark_unlinked().is_ok() && writer.file_pool().recycle(&segment);
         self.is_unlinking.store(true, Ordering::Release);
-        drop(io);
-        drop(writer);
-        drop(versions);
-        let Core { fs, options, .. } = &*self.core;
-        // The steps protect the syncs of writers, and a log that is being closed has none.
-        let has_writers = writes == Writes::Continue && !self.core.worker_wake.is_stopped();
-        let needs_steps = may_move && !is_recycled && has_writers && len > FREE_STEP;
-        let moved = needs_steps.then(|| TrimmedFile::new(&**fs, options, &segment)).flatten();
-        if let Err(e) = self.unlink(&segment, is_recycled || moved.is_some()) {
-            report(&*self.core.fs, "delete a segment", &e);
-            failed.push(segment);
+        drop((io, writer, versions));
+        if is_recycled {
+            self.record_unlinked(&segment);
         } else {
-            let mut unclosed = lock(&self.unclosed);
-            unclosed.retain(|earlier| earlier.open.strong_count() > 0);
-            unclosed.push(Unclosed {
-                segment: Arc::downgrade(&segment),
-                open: Arc::downgrade(&segment.open),
-                was_awaited: false,
-            });
-            drop(unclosed);
-            // Closing the file frees its space.
-            drop(segment);
-        }
-        if let Some(file) = moved {
-            file.delete(&**fs);
+            // The steps protect the syncs of writers, and a log that is being closed has none.
+            let is_urgent = is_full || self.core.worker_wake.is_stopped();
+            self.unlink_and_free(segment, if is_urgent { Pace::AtOnce } else { pace }, &mut failed);
         }
         self.is_unlinking.store(false, Ordering::Release);
         Some(len)
+    }
+
+    /// Steps 3 and 4.
+    fn unlink_and_free(&self, segment: Arc<Segment>, pace: Pace, failed: &mut Vec<Arc<Segment>>) {
+        let Core { fs, options, .. } = &*self.core;
+        let file = segment.open_to_free(&**fs, options);
+        if let Err(e) = self.unlink(&segment) {
+            report(&**fs, "delete a segment", &e);
+            return failed.push(segment);
+        }
+        self.record_unlinked(&segment);
+        if let Some(Err(e)) = file.map(|file| segment.free(&**fs, file, pace)) {
+            report(&**fs, "delete a segment", &e);
+        }
+    }
+
+    fn unlink(&self, segment: &Segment) -> Result<()> {
+        assert!(
+            segment.sealed().is_some(),
+            "segment {} is deleted before it has a durable successor",
+            segment.id()
+        );
+        match segment.mark_unlinked() {
+            Err(e) if !e.is_not_found() => return Err(e),
+            _ => {}
+        }
+        match self.core.fs.unlink(Dir::Root, &segment_name(segment.id())) {
+            Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io("delete", &segment.path, e)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes the index file of a segment that has lost its name, and watches for its readers.
+    fn record_unlinked(&self, segment: &Arc<Segment>) {
+        // DURABILITY: no directory sync: the next open deletes any file that the chain does not
+        // include. For the same reason, an error does not matter.
+        let _ = self.core.fs.unlink(Dir::Root, &index_name(segment.id()));
+        let mut unclosed = lock(&self.unclosed);
+        unclosed.retain(|earlier| earlier.open.strong_count() > 0);
+        unclosed.push(Unclosed {
+            segment: Arc::downgrade(segment),
+            open: Arc::downgrade(&segment.closer.open),
+            was_awaited: false,
+        });
     }
 
     /// Visits the groups for [`Self::check_oldest`] without the writer lock. The result stays valid,
@@ -337,69 +339,6 @@ impl Deleter {
         stream.ensure(is_dead && stream.chain()[0].sealed().is_some(), || {
             format!("segment {id} counts as obsolete, but the log still needs it")
         })
-    }
-
-    /// Unlinks a segment's index file, and the segment itself unless it was moved to `tmp/`.
-    fn unlink(&self, segment: &Segment, is_moved: bool) -> Result<()> {
-        assert!(
-            segment.sealed().is_some(),
-            "segment {} is deleted before it has a durable successor",
-            segment.id()
-        );
-        match segment.mark_unlinked() {
-            Err(e) if !e.is_not_found() => return Err(e),
-            _ => {}
-        }
-        // DURABILITY: no directory sync: if the name reappears, the next open finds that the chain
-        // does not include it and deletes it again.
-        if !is_moved
-            && let Err(e) = self.core.fs.unlink(Dir::Root, &segment_name(segment.id()))
-            && e.kind() != ErrorKind::NotFound
-        {
-            return Err(Error::io("delete", &segment.path, e));
-        }
-        // The index file may be missing, and the next open deletes one that stays.
-        let _ = self.core.fs.unlink(Dir::Root, &index_name(segment.id()));
-        Ok(())
-    }
-
-    /// Finds the segments with much unused space among the last `count` sealed ones.
-    pub(crate) fn oversized(&self, writer: &Writer, count: usize) -> Vec<Oversized> {
-        let active = writer.stream.active();
-        // DURABILITY: the name of a segment from an earlier process may not be durable, and a crash
-        // could then make its predecessor the newest segment again.
-        if !active.created_by_process {
-            return Vec::new();
-        }
-        // A repair falls back on the predecessor if the active segment is destroyed, so it keeps
-        // the batches that the active segment has copied, and the segment reserve after them.
-        let fallback_len = writer.stream.initial_end() + self.core.options.reserve();
-        let keeps = std::iter::once(fallback_len).chain(std::iter::repeat(0));
-        let sealed = writer.stream.chain().iter().rev().skip(1).take(count);
-        let is_full = writer.space.is_full();
-        let oversized = sealed.zip(keeps).filter(|(segment, keep)| {
-            // A long batch that has ended the predecessor may need all of that space.
-            let is_needed = is_full && *keep > 0;
-            let tolerated = if is_needed { 0 } else { segment.disk_len() / UNUSED_DIVISOR };
-            segment.id() >= writer.retention.oldest()
-                && segment.unused_len(&*self.core.fs, *keep) > tolerated
-        });
-        oversized.map(|(segment, keep)| (Arc::clone(segment), keep)).collect()
-    }
-
-    /// Frees the unused space of segments, unless a hold or a backup may be copying them.
-    pub(crate) fn shorten(&self, segments: impl IntoIterator<Item = Oversized>) {
-        for (segment, keep) in segments {
-            let _deleting = lock(&self.deleting);
-            // A backup notices a deleted file, but would take a shortened one for a shorter log,
-            // so its pin counts on a full disk too.
-            if self.is_held_or_pinned() {
-                return;
-            }
-            if let Err(e) = segment.release_tail(&*self.core.fs, keep) {
-                report(&*self.core.fs, "shorten a segment", &e);
-            }
-        }
     }
 }
 

@@ -28,6 +28,7 @@ use crate::{
     },
     options::{OnDamage, Options},
     read::published::PublishedLog,
+    segment::deleted::delete_leftover,
     stream::Stream,
     write::Wal,
 };
@@ -357,8 +358,13 @@ impl<'a> Committer<'a> {
         indexes: impl Iterator<Item = &'a SegmentId>,
     ) {
         for name in file_names(segments, indexes) {
+            let (fs, options) = (&*self.wal.fs, &self.wal.options);
             // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
-            match self.wal.fs.unlink(Dir::Root, &name) {
+            let deleted = match classify(Dir::Root, &name) {
+                Classified::Segment(_) => delete_leftover(fs, options, &name),
+                _ => fs.unlink(Dir::Root, &name),
+            };
+            match deleted {
                 Ok(()) => self.removed.push(name),
                 // Already deleted before or during the creation of the new segment.
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}

@@ -17,6 +17,7 @@
 
 mod amended;
 pub(crate) mod build;
+pub(crate) mod deleted;
 mod detached;
 pub(crate) mod evidence;
 pub(crate) mod file;
@@ -96,8 +97,7 @@ pub(crate) struct Segment {
     unlinked: AtomicBool,
     /// Whether a write, sync or read of the file has failed.
     suspect: AtomicBool,
-    /// The last field, so that it is dropped once the file is closed and unmapped.
-    pub(crate) open: Arc<()>,
+    pub(crate) closer: deleted::Closer,
 }
 
 /// The point at which a segment was sealed.
@@ -138,7 +138,7 @@ impl Segment {
             created_by_process: false,
             unlinked: AtomicBool::new(false),
             suspect: AtomicBool::new(false),
-            open: Arc::default(),
+            closer: deleted::Closer::default(),
         }
     }
 

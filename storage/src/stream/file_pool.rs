@@ -10,8 +10,6 @@
 //! checksum includes the segment's salt, and old payloads cannot because of the batch's digest. An
 //! end mark identifies the end of the valid data (see docs/format.md).
 //!
-//! A long file that the pool has no room for takes the same path, and is then freed in steps.
-//!
 //! INVARIANT: a file is changed only after the removal of its old name is durable. Otherwise a
 //! crash could leave a segment's name on another segment's data.
 //! INVARIANT: a file is not changed while this process can read it. Readers, the scrubber and
@@ -36,15 +34,11 @@ use crate::{
     segment::{
         Segment,
         build::{BlankFile, may_recycle},
+        deleted::{Pace, empty},
         header::BATCHES_OFFSET,
         zeros,
     },
 };
-
-/// The most space that is freed at a time, unless the disk is full.
-///
-/// A sync waits while the file system frees blocks, above all if it discards them on the device.
-pub(crate) const FREE_STEP: u64 = 4 << 20;
 
 /// Files in `tmp/` that may become segments.
 #[derive(Debug)]
@@ -105,12 +99,8 @@ pub(crate) struct TrimmedFile {
 }
 
 impl TrimmedFile {
-    /// Moves a trimmed segment's file to `tmp/`. Returns `None` if the file may not be changed, or
-    /// cannot be moved. The caller then deletes it.
-    pub(crate) fn new(fs: &dyn Fs, options: &Options, segment: &Arc<Segment>) -> Option<Self> {
-        if !is_changeable(segment) {
-            return None;
-        }
+    /// Moves a trimmed segment's file to `tmp/`. Returns `None` if that fails.
+    fn new(fs: &dyn Fs, options: &Options, segment: &Arc<Segment>) -> Option<Self> {
         let id = segment.id();
         let may_be_mapped = options.read_mode == ReadMode::Mapped;
         let name = if may_be_mapped { PoolFile::Mapped } else { PoolFile::Trimmed }.name(id);
@@ -123,32 +113,12 @@ impl TrimmedFile {
         Some(Self { name, segment: Arc::clone(segment), is_synced: false })
     }
 
-    /// Deletes the file. If nothing else uses it, its space is first freed in steps.
-    pub(crate) fn delete(self, fs: &dyn Fs) {
-        let name = self.name.clone();
-        if let Err(e) = self.shorten_in_steps(fs) {
-            tracing::warn!(name, error = %e, "cannot free a file in steps; deleting it at once");
+    pub(crate) fn delete(self, fs: &dyn Fs, pace: Pace) {
+        remove(fs, &self.name);
+        let file = Arc::clone(&self.segment.file);
+        if let Err(e) = self.segment.free(fs, file, pace) {
+            report(fs, "delete a segment", &e);
         }
-        remove(fs, &name);
-    }
-
-    fn shorten_in_steps(self, fs: &dyn Fs) -> io::Result<()> {
-        if self.segment.disk_len() <= FREE_STEP || self.has_reader() {
-            return Ok(());
-        }
-        if !self.is_synced {
-            // DURABILITY: the removal of the old name, before the file is changed.
-            fs.sync_dir(Dir::Root)?;
-        }
-        let Some(BlankFile { file, .. }) = recycle_segment(&self.name, self.segment)? else {
-            return Ok(());
-        };
-        for step in (1..file.len()?.div_ceil(FREE_STEP)).rev() {
-            file.truncate(step * FREE_STEP)?;
-            // DURABILITY: for performance only. A journal would otherwise free all steps together.
-            file.sync()?;
-        }
-        Ok(())
     }
 
     fn has_reader(&self) -> bool {
@@ -240,7 +210,10 @@ impl FilePool {
     /// Moves a trimmed segment's file to `tmp/` for recycling.
     /// Returns false if the caller should delete the file instead.
     pub(crate) fn recycle(&mut self, segment: &Arc<Segment>) -> bool {
-        let fits = is_changeable(segment) && segment.preallocated_len() <= self.file_len_max;
+        // A file from an earlier open may have unwritten blocks, or payloads that are still mapped.
+        // A suspect file, such as one whose sync failed, may have unreadable blocks.
+        let is_sound = segment.created_by_process && !segment.is_suspect();
+        let fits = is_sound && segment.preallocated_len() <= self.file_len_max;
         if self.options.reuse_files == 0 || !fits {
             return false;
         }
@@ -250,7 +223,7 @@ impl FilePool {
             let Some(at) = self.waiting.iter().position(TrimmedFile::has_reader) else {
                 return false;
             };
-            remove(&*self.fs, &self.waiting.remove(at).name);
+            self.waiting.remove(at).delete(&*self.fs, Pace::AtOnce);
         }
         let Some(file) = TrimmedFile::new(&*self.fs, &self.options, segment) else { return false };
         self.waiting.push(file);
@@ -284,15 +257,15 @@ impl FilePool {
 
     /// Deletes all files in the pool to free space. Returns false if there were none.
     pub(crate) fn release_all(&mut self) -> bool {
-        let ready = std::mem::take(&mut self.ready).into_iter().map(|blank| blank.name);
-        let waiting = std::mem::take(&mut self.waiting).into_iter().map(|file| file.name);
-        let deleted: Vec<String> = ready.chain(waiting).collect();
-        for name in deleted.iter() {
-            remove(&*self.fs, name);
+        let had_files = !self.ready.is_empty() || !self.waiting.is_empty();
+        for blank in self.ready.drain(..) {
+            remove(&*self.fs, &blank.name);
+            empty(&*blank.file);
         }
+        self.waiting.drain(..).for_each(|file| file.delete(&*self.fs, Pace::AtOnce));
         let had_partial = self.partial.release(&*self.fs);
         let had_staged = self.staged.release(&*self.fs);
-        had_partial || had_staged || !deleted.is_empty()
+        had_partial || had_staged || had_files
     }
 
     /// Takes the oldest file that may be overwritten.
@@ -327,13 +300,6 @@ impl FilePool {
         }
         Ok(())
     }
-}
-
-/// Whether the file of `segment` may be overwritten or shortened once nothing reads it. One from an
-/// earlier open may have unwritten blocks, or payloads that are still mapped. A suspect file, such as
-/// one whose sync failed, may have unreadable blocks.
-fn is_changeable(segment: &Segment) -> bool {
-    segment.created_by_process && !segment.is_suspect()
 }
 
 /// Recycles the first file from `next` that is not in use elsewhere, and deletes those before it.

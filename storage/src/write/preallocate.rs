@@ -21,7 +21,7 @@ use crate::{
     error::{Error, Result},
     fs::{Dir, SyncPoint, lock_unpoisoned as lock, paced::IO_STEP},
     layout::{PoolFile, SegmentId},
-    segment::{FILL_STEP, build::BlankFile, fill},
+    segment::{FILL_STEP, build::BlankFile, deleted::Pace, fill},
     space::disk::DiskState,
     stream::{
         file_pool::{FilePool, reuse},
@@ -154,7 +154,7 @@ impl Preallocator {
             self.release(core);
         }
         for file in excess {
-            file.delete(&*core.fs);
+            file.delete(&*core.fs, Pace::Steps);
         }
     }
 

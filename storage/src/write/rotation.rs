@@ -43,7 +43,7 @@ use crate::{
     batch::Format,
     core::{Core, Writer, lock::SlowWriter},
     error::{Error, Result},
-    fs::{Dir, SyncPoint},
+    fs::SyncPoint,
     group::SpaceClass,
     layout::{SegmentId, segment_name},
     maintenance::{
@@ -484,15 +484,13 @@ impl<'a> Rotator<'a> {
     fn retire(&mut self, old: &Arc<Segment>) {
         let Writer { stream, space, .. } = &mut *self.writer;
         stream.remove_replaced(old.id());
-        let name = segment_name(old.id());
         // DURABILITY: no directory sync: if the name reappears, the chain skips it and the next
         // open deletes it.
-        let is_gone = old.mark_unlinked().is_ok()
-            && (space.is_full() && space.ballast.recycle(&name, old.disk_len(), Some(old))
-                || self.core.fs.unlink(Dir::Root, &name).is_ok());
-        if !is_gone {
-            old.mark_suspect();
-            self.rotation.deleter.retry_later(Arc::clone(old));
+        let is_recycled = old.mark_unlinked().is_ok()
+            && space.is_full()
+            && space.ballast.recycle(&segment_name(old.id()), old.disk_len(), Some(old));
+        if !is_recycled {
+            self.rotation.deleter.delete_replaced(Arc::clone(old));
         }
     }
 }

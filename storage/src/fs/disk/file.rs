@@ -370,6 +370,10 @@ impl File for DiskFile {
         Ok(self.maps.is_empty() && rustix::fs::fstat(&*self.open()?)?.st_nlink == 1)
     }
 
+    fn is_deleted(&self) -> io::Result<bool> {
+        Ok(self.maps.is_empty() && rustix::fs::fstat(&*self.open()?)?.st_nlink == 0)
+    }
+
     fn inode(&self) -> io::Result<Option<(u64, u64)>> {
         Ok(Some(Identity::of(&*self.open()?)?.inode))
     }

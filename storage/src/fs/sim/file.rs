@@ -249,6 +249,11 @@ impl File for SimFile {
         self.fs.read_only_call(Call::Len, |state| Ok(unmapped && state.links(self.ino) == 1))
     }
 
+    fn is_deleted(&self) -> io::Result<bool> {
+        let unmapped = Arc::strong_count(&self.maps) == 1;
+        self.fs.read_only_call(Call::Len, |state| Ok(unmapped && state.links(self.ino) == 0))
+    }
+
     fn inode(&self) -> io::Result<Option<(u64, u64)>> {
         Ok(Some((0, self.ino)))
     }

@@ -4,15 +4,15 @@ use std::sync::{Arc, Mutex};
 
 use super::{active_id, create, options};
 use crate::{
-    Entry, Groups, Log, Options,
+    Entry, Groups, Log, Options, StoreSize,
     backup::backup,
     fs::{
-        Access, Dir, Fs,
+        Access, Dir, File, Fs,
         sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
     },
     inspect::Outcome,
     layout::segment_name,
-    stream::file_pool::FREE_STEP,
+    segment::deleted::FREE_STEP,
 };
 
 const PAYLOAD_LEN: usize = 256 << 10;
@@ -72,10 +72,44 @@ fn a_deleted_segment_is_shortened_only_if_nothing_uses_it() {
         trim(&mut log);
         assert_eq!(fs.names(Dir::Root).contains(&name), user == User::Hold, "{user:?}");
         assert!(!fs.names(Dir::Tmp).iter().any(|it| it.ends_with(&name)), "{user:?}");
-        let expected = if user == User::Nothing { FREE_STEP } else { len };
+        let expected = if user == User::Nothing { 0 } else { len };
         assert_eq!(file.len().unwrap(), expected, "{user:?}");
         for (entry, index) in entries.into_iter().flatten().zip(3..5) {
             assert!(entry.unwrap().payload == payload(index));
+        }
+        assert_eq!(file.len().unwrap() == 0, matches!(user, User::Nothing | User::Iterator));
+    }
+}
+
+/// The handles stand for a backup or an export that is stuck.
+#[test]
+fn open_files_of_another_process_do_not_fill_the_promised_space() {
+    for (group_count, reuse_files) in [(0, 0), (0, 2), (4, 0), (4, 2)] {
+        let fs = SimFs::new(1);
+        let options = || options().segment_size(256 << 10).reuse_files(reuse_files);
+        let size = StoreSize { live_bytes: 512 << 10, group_count, slot_bytes: 0 };
+        fs.set_capacity(Some(options().space_needed(size)));
+        let mut files = std::collections::BTreeMap::<u64, Arc<dyn File>>::new();
+        for life in 0..4 {
+            let _pin = (life >= 2).then(|| fs.pin().unwrap());
+            let options = options().create_if_missing(true);
+            let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options).unwrap();
+            let mut log = match group_count {
+                0 => groups.default_log().unwrap(),
+                _ if life == 0 => groups.add(1).unwrap(),
+                _ => groups.get(1).unwrap(),
+            };
+            for _ in 0..400 {
+                log.trim_prefix(log.next_log_index().saturating_sub(40)).unwrap();
+                let appended = log.append_commands(1, [vec![7; 10_000]]).and_then(|_| log.sync());
+                let is_kept = |it: &dyn File| it.is_deleted().unwrap() && it.len().unwrap() > 0;
+                let kept: Vec<_> =
+                    files.iter().filter(|it| is_kept(&**it.1)).map(|it| it.0).collect();
+                let what = format!("{group_count} groups, {reuse_files} files, open {life}");
+                assert!(appended.is_ok() && kept.is_empty(), "{what}: {appended:?}, {kept:?}");
+                let id = active_id(&log);
+                files.insert(id, fs.open(Dir::Root, &segment_name(id), Access::Read).unwrap());
+            }
         }
     }
 }
@@ -169,7 +203,7 @@ fn a_failed_step_deletes_the_file_at_once() {
         log.wal().deleter.delete_segments(|_| true);
         let names = [fs.names(Dir::Root), fs.names(Dir::Tmp)].concat();
         assert!(!names.iter().any(|it| it.ends_with(&name)), "{call:?}");
-        assert_eq!(file.len().unwrap(), len, "{call:?}");
+        assert_eq!(file.len().unwrap(), if call == Call::SyncDir { len } else { 0 });
         log.append_commands(1, ["next"]).unwrap();
         log.sync().unwrap();
     }
