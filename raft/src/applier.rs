@@ -374,6 +374,10 @@ impl SnapshotJob {
     pub(crate) fn run(&self, store: &SnapshotStore) -> Option<Report> {
         let started = Instant::now();
         let written = self.write(store);
+        if written.as_ref().is_err_and(lacks_space) {
+            // Without a new snapshot the log cannot be trimmed, so the next attempt gets their space.
+            delete_older(store, 0);
+        }
         metrics::snapshot_saved(started.elapsed());
         // Not fatal: the log stays untrimmed until a later snapshot succeeds.
         let written = written.inspect_err(|error| {
@@ -384,16 +388,34 @@ impl SnapshotJob {
                  free space; the node retries by itself"
             );
         });
-        written.ok().map(Report::SnapshotTaken)
+        let mark = written.ok()?;
+        // A quiet node has no new entry at which it could replace its older snapshots, so writing the
+        // marked one again does that. A sole voter keeps them, because it has no other copy.
+        if self.configuration.membership.voters().iter().count() > 1 {
+            delete_older(store, mark.id.index);
+        }
+        Some(Report::SnapshotTaken(mark))
     }
 
     /// Writes the snapshot file and returns the mark to record in the log.
     fn write(&self, store: &SnapshotStore) -> std::io::Result<hardlog::SnapshotMark> {
         let meta = self.configuration.encode();
-        let mut writer = store.begin(self.id, &meta).map_err(std::io::Error::other)?;
+        let mut writer = store.begin(self.id, &meta)?;
         self.view.write_to(&mut writer)?;
         // DURABILITY: the file is synced and renamed before the log records its mark.
-        writer.commit().map_err(std::io::Error::other)
+        Ok(writer.commit()?)
+    }
+}
+
+fn lacks_space(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
+}
+
+/// Deletes the snapshots before the marked one, if that is at `index_min` or later.
+fn delete_older(store: &SnapshotStore, index_min: Index) {
+    if let Err(error) = store.keep_only_marked(index_min) {
+        tracing::warn!(%error, "failed to delete older snapshots; the next snapshot tries again");
     }
 }
 

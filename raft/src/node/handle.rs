@@ -238,6 +238,9 @@ impl Handle {
 
     /// Requests a snapshot even if none is due, after which the log is trimmed. Has no effect while
     /// one is being written. [`Status::snapshot`] shows when it is complete.
+    ///
+    /// If nothing has been applied since the last snapshot, this deletes the older ones, unless the
+    /// cluster has only one voter.
     pub fn take_snapshot(&self) {
         self.inbox.admin_request(AdminRequest::Snapshot);
     }

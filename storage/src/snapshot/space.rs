@@ -10,7 +10,12 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use crate::{batch::groups::GroupNumber, directory::WritePermit, fs::is_full};
+use crate::{
+    batch::groups::GroupNumber,
+    directory::WritePermit,
+    entry::{EntryId, Index},
+    fs::is_full,
+};
 
 /// A write or another snapshot can take what a pass has freed, so there is a second one.
 const EFFORTS: [Effort; 4] = [Effort::SpareFiles, Effort::Obsolete, Effort::Pass, Effort::Pass];
@@ -34,6 +39,9 @@ pub(crate) trait Owner: fmt::Debug + Send + Sync {
 
     /// Tells it that a snapshot of `group` has got its final name.
     fn record_commit(&self, group: GroupNumber);
+
+    /// The mark of `group`, if it is at `index_min` or later and older snapshots may be deleted now.
+    fn proven_mark(&self, group: GroupNumber, index_min: Index) -> Option<EntryId>;
 }
 
 /// One snapshot's claim on the space that the log has given up for it, if any.

@@ -305,6 +305,18 @@ impl SnapshotStore {
         self.remove_obsolete(&[(self.group, Some(newest_marked))].into(), kept)
     }
 
+    /// For `hardlog-raft`: deletes all snapshots before the marked one, if that is at `index_min` or
+    /// later. Waits for the disk, and does nothing while a hold or a backup defers deletions.
+    ///
+    /// # Errors
+    /// `Io`.
+    #[doc(hidden)]
+    pub fn keep_only_marked(&self, index_min: Index) -> Result<usize> {
+        let owner = self.files.owner.get().and_then(Weak::upgrade);
+        let marked = owner.and_then(|owner| owner.proven_mark(self.group, index_min));
+        marked.map_or(Ok(0), |marked| self.remove_older(marked, 1))
+    }
+
     /// [`SnapshotStore::remove_older`] for several groups, with one directory listing.
     ///
     /// # Errors

@@ -6,6 +6,7 @@ use super::{Proof, Reclamation};
 use crate::{
     batch::groups::GroupNumber,
     core::{Writer, reserve::SpaceReserve},
+    entry::{EntryId, Index},
     error::Result,
     snapshot::space::{Effort, Owner},
 };
@@ -38,6 +39,16 @@ impl Owner for Reclamation {
             writer.retention.retry_snapshots([(group, None)].into());
             self.rotation.deleter().schedule_deletion(&mut writer);
         }
+    }
+
+    fn proven_mark(&self, group: GroupNumber, index_min: Index) -> Option<EntryId> {
+        let core = self.rotation.core();
+        let id = core.writer().groups.log(group)?.newest().state.mark?.id;
+        let is_proven = id.index >= index_min
+            && self.reclaim_for_snapshot(Effort::Obsolete, 0).is_ok()
+            && !core.writer().retention.has_unproven_snapshots(&(group..=group))
+            && !self.rotation.deleter().is_deferred(core.is_full());
+        is_proven.then_some(id)
     }
 }
 

@@ -189,3 +189,28 @@ fn a_close_deletes_whole_files() {
     assert_eq!(segment_count(&fs), 1);
     assert!(!fs.steps().iter().any(|step| step.call == Call::Sync && step.dir == Dir::Tmp));
 }
+
+#[test]
+fn older_snapshots_are_given_up_only_for_a_mark_that_survives_a_power_cut() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options(4 * MIB)).unwrap();
+    let take = |log: &mut Log| {
+        append(log, 64 << 10);
+        snapshot(log, 100, false).unwrap()
+    };
+    let older = take(&mut log);
+    log.mark_snapshot(older).unwrap();
+    let newer = take(&mut log);
+    assert_eq!(log.snapshots().keep_only_marked(newer.id.index).unwrap(), 0, "it is not marked");
+    log.mark_snapshot(newer).unwrap();
+    let hold = log.wal().hold();
+    assert_eq!(log.snapshots().keep_only_marked(newer.id.index).unwrap(), 0);
+    drop(hold);
+    assert_eq!(log.snapshots().keep_only_marked(newer.id.index).unwrap(), 1);
+    let (model, rng) = (crate::fs::sim::Model::Strict, &mut crate::fs::sim::Rng::new(1));
+    for image in fs.crash_images(model, 8, rng) {
+        let (log, _) = Log::open_on(Arc::new(image.fs), options(4 * MIB)).unwrap();
+        assert_eq!(log.snapshot_mark(), Some(newer));
+        log.snapshots().verify(newer.id).unwrap();
+    }
+}
