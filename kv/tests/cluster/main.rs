@@ -47,3 +47,5 @@ mod full_disk;
 // Reads the memory of a process from /proc.
 #[cfg(target_os = "linux")]
 mod memory;
+#[cfg(target_os = "linux")]
+mod sizes;

@@ -66,6 +66,16 @@ fn each_write_api_keeps_the_contract_on_a_volume_of_the_formula() {
 }
 
 #[test]
+fn snapshots_need_only_their_own_size_beside_the_formula() {
+    let mut coverage = Coverage::new();
+    for history in [1, 2, 5, 4].into_iter().take(budget(2, 4)) {
+        add_coverage(&mut coverage, simulate_admission(4 * history + 1).unwrap());
+    }
+    assert!(coverage.contains_key("snapshots written"), "{coverage:?}");
+    assert!(coverage.contains_key("snapshots received"), "{coverage:?}");
+}
+
+#[test]
 fn try_write_gets_its_room_at_any_pace_whatever_another_group_writes() {
     for (segment_size, window) in [(64 * MIB, 16 * MIB), (MIB / 4, 16 * MIB), (4 * MIB, 0)] {
         for (other_len, other_count) in [(0, 0), (100, 1), (100_000, 9)] {

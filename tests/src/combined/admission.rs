@@ -6,11 +6,15 @@
 //!
 //! A write that the formula covers must succeed. A longer one may get `Full`, but only if it does
 //! not fit after `Log::reclaim` either. `try_write` must have its answer within `ATTEMPTS_MAX`.
+//!
+//! In most histories, the volume also has room for two snapshots, which the log is free to use first.
+//! Writing or receiving one must always succeed, while the second writer continues.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::VecDeque, io::Write as _, sync::Arc, time::Duration};
 
 use hardlog::{
-    Batch, Class, Entry, Error, GroupBatch, Groups, HardState, Log, Options, StoreSize,
+    Batch, Class, Entry, Error, GroupBatch, Groups, HardState, Log, Options, SnapshotMark,
+    SnapshotOffer, StoreSize,
     fs::{Fs, sim::SimFs},
 };
 
@@ -23,6 +27,8 @@ const STEPS: u32 = 60;
 const COVERED_LEN_MAX: u64 = 120 << 10;
 /// What an entry and its batch take beside the payload, at most.
 const OVERHEAD_MAX: u64 = 256;
+/// What a snapshot's file takes beside the payload, at most.
+const SNAPSHOT_OVERHEAD_MAX: u64 = 16 << 10;
 const SLOT_LEN: u64 = 4000;
 /// The groups that write. One that stops after its first entries makes the log rewrite them.
 const MAIN: u64 = 0;
@@ -74,7 +80,7 @@ pub fn run(seed: u64, volume: &mut dyn SizedVolume) -> Check<Coverage> {
     let (history, api) = (seed / 4, apis[(seed % 4) as usize]);
     let mut random = Random::new(history);
     let options = ModeOptions::new(Mode::of_seed(history), 0)
-        .apply(Options::new().manual_worker(true).batch_max(32 << 20))
+        .apply(Options::new().manual_worker(true).batch_max(32 << 20).snapshots_kept(1))
         .segment_size(random.pick(&[256 << 10, 1 << 20, 4 << 20, 64 << 20]))
         .write_window(random.pick(&[64 << 10, 16 << 20]));
     let size = StoreSize {
@@ -82,7 +88,10 @@ pub fn run(seed: u64, volume: &mut dyn SizedVolume) -> Check<Coverage> {
         group_count: random.pick(&[WRITER_COUNT, 400]),
         slot_bytes: 2 * (SLOT_LEN + 2 * OVERHEAD_MAX),
     };
-    let capacity = options.space_needed(size);
+    let snapshot_len = [0, 300 << 10, 3 << 20, 0, 12 << 20, 1 << 20, 0][index_of(history % 7)];
+    let for_snapshots =
+        if snapshot_len > 0 { 2 * (snapshot_len + SNAPSHOT_OVERHEAD_MAX) } else { 0 };
+    let capacity = options.space_needed(size) + for_snapshots;
     let created = Groups::create_on(volume.with_free_space(capacity)?, options);
     let groups = created.map_err(|e| format!("cannot create the store: {e}"))?;
     groups.add_all(0..WRITER_COUNT).map_err(|e| format!("cannot add groups: {e}"))?;
@@ -91,6 +100,7 @@ pub fn run(seed: u64, volume: &mut dyn SizedVolume) -> Check<Coverage> {
         api,
         size,
         capacity,
+        snapshot_len,
         group_count: WRITER_COUNT,
         lens: Default::default(),
         turn: Turn::Nothing,
@@ -109,6 +119,7 @@ struct Test {
     api: Api,
     size: StoreSize,
     capacity: u64,
+    snapshot_len: u64,
     group_count: u64,
     /// The lengths of each writer's live entries.
     lens: [VecDeque<u64>; 3],
@@ -134,6 +145,7 @@ impl Test {
                 let len = len - self.random.below(len / 2);
                 self.append_long(len)
             }
+            6 if self.snapshot_len > 0 => self.replace_snapshot(),
             _ => {
                 let len = (COVERED_LEN_MAX >> self.random.below(11)).max(100);
                 self.append_covered(MAIN, len)
@@ -154,6 +166,37 @@ impl Test {
         let added = self.groups.add_all(self.group_count..end);
         self.group_count = end;
         added.map(drop).map_err(|e| format!("cannot add groups: {e}"))
+    }
+
+    fn replace_snapshot(&mut self) -> Check {
+        self.append_covered(MAIN, 100)?;
+        let mark = self.write_snapshot().map_err(|e| format!("a snapshot failed: {e}"))?;
+        self.log(MAIN)?.mark_snapshot(mark).map(drop).map_err(|e| format!("a mark failed: {e}"))
+    }
+
+    fn write_snapshot(&mut self) -> Result<SnapshotMark, Box<dyn std::error::Error>> {
+        let log = self.log(MAIN)?;
+        let (id, store, len) =
+            (log.last_id().ok_or("no entry")?, log.snapshots(), self.snapshot_len);
+        drop(log);
+        let payload = self.random.payloads.incompressible(id.index, index_of(len));
+        let pieces = payload.chunks(payload.len() / 4);
+        if self.random.one_in(2) {
+            let mut writer = store.begin(id, b"")?;
+            for piece in pieces {
+                writer.write_all(piece)?;
+                self.take_turn()?;
+            }
+            self.count("snapshots written");
+            return Ok(writer.commit()?);
+        }
+        let mut receiver = store.receive(SnapshotOffer { id, meta: "".into(), len, crc: None })?;
+        for (piece, offset) in pieces.zip((0..).step_by(payload.len() / 4)) {
+            receiver.write_chunk(offset, piece)?;
+            self.take_turn()?;
+        }
+        self.count("snapshots received");
+        Ok(receiver.commit()?)
     }
 
     fn vote(&self, key: u64) -> Check<Write> {

@@ -1,0 +1,84 @@
+//! Runs a cluster with default settings on volumes of many sizes. It mounts them, so run it as root:
+//!
+//! ```sh
+//! unshare --mount cargo test --release -p hardlog-kv --test cluster sizes:: -- --ignored --nocapture
+//! ```
+
+use std::{
+    path::PathBuf,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use hardlog_kv::{client::Client, resp::Reply};
+
+use crate::harness::{TestCluster, temp_dir};
+
+/// A cluster has stopped if it acknowledges no write for this long.
+const STOPPED_AFTER: Duration = Duration::from_secs(30);
+/// The bytes that each run writes, which is more than the largest volume holds.
+const WRITTEN_LEN: usize = 400 << 20;
+
+/// A tmpfs that is unmounted on drop.
+struct Volume(PathBuf);
+
+impl Volume {
+    fn mount(dir: PathBuf, mib: u64) -> Self {
+        std::fs::create_dir_all(&dir).unwrap();
+        let size = format!("size={mib}m");
+        let mounted =
+            Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&dir).status();
+        assert!(mounted.unwrap().success(), "cannot mount {}", dir.display());
+        Self(dir)
+    }
+}
+
+impl Drop for Volume {
+    fn drop(&mut self) {
+        // After a failure, the mount ends with its namespace.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+/// Whether the cluster takes all writes of `value_len` bytes to `key_count` keys.
+fn keeps_writing(mib: u64, value_len: usize, key_count: usize, is_one_down: bool) -> bool {
+    let mut volumes = Vec::new();
+    let mut cluster = TestCluster::start_prepared(
+        temp_dir(),
+        |_| Vec::new(),
+        |_, nodes| volumes.extend((1..=3).map(|id| Volume::mount(nodes.node_dir(id), mib))),
+    );
+    if is_one_down {
+        cluster.nodes.kill(1 + cluster.leader() % 3).unwrap();
+    }
+    let mut client = Client::new(cluster.nodes.addresses(), Duration::from_secs(3));
+    let value = "v".repeat(value_len);
+    let is_complete = (0..WRITTEN_LEN / value_len).all(|n| {
+        let (key, started) = ((n % key_count).to_string(), Instant::now());
+        while !client.call(&["SET", &key, &value]).is_ok_and(|reply| reply == Reply::OK) {
+            if started.elapsed() > STOPPED_AFTER {
+                return false;
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        true
+    });
+    drop(volumes);
+    is_complete
+}
+
+#[test]
+#[ignore = "needs root, and takes minutes"]
+fn no_volume_stops_the_cluster_if_a_smaller_one_does_not() {
+    let mut failures = Vec::new();
+    for (value_len, key_count, is_one_down) in [(1_100_000, 1, true), (200_000, 25, false)] {
+        let sizes = (60..100).step_by(5).chain((100..=300).step_by(20));
+        let works = |mib| (mib, keeps_writing(mib, value_len, key_count, is_one_down));
+        let results: Vec<_> = sizes.map(works).collect();
+        println!("values of {value_len} bytes: {results:?}");
+        if !results.is_sorted_by_key(|(_, works)| *works) || !results[results.len() - 1].1 {
+            failures.push(value_len);
+        }
+    }
+    assert!(failures.is_empty(), "with values of {failures:?} bytes");
+}
