@@ -103,11 +103,31 @@ pub(super) fn try_sync(_dir: &fs::File) -> Result<(), Errno> {
     Ok(())
 }
 
+/// The unit in which a file on btrfs is allocated. Further on in the file, the extents get longer.
+const BTRFS_EXTENT_MIN: u64 = 64 << 10;
+
 /// Reserves space for a range of a file, if possible without changing its length.
 ///
 /// The caller sets the length afterwards. If space runs out, ext4 keeps a partial allocation, and a
 /// length that grew with it could end within a page and look like an external truncation.
 pub(super) fn reserve(file: &fs::File, range: Range<u64>) -> io::Result<()> {
+    // btrfs frees only whole extents, so shortening a file that was allocated at once frees nothing.
+    // A range that is unlikely to fit stays whole, because its pieces would briefly fill the disk.
+    let fits = || free_space(file).is_ok_and(|free| free >= range.end - range.start);
+    if file_system_type(file) != Some(BTRFS) || !fits() {
+        return reserve_at_once(file, range);
+    }
+    let mut start = range.start;
+    while start < range.end {
+        let len = (start / 64).max(1).next_multiple_of(BTRFS_EXTENT_MIN);
+        let end = range.end.min((start + len) / BTRFS_EXTENT_MIN * BTRFS_EXTENT_MIN);
+        reserve_at_once(file, start..end)?;
+        start = end;
+    }
+    Ok(())
+}
+
+fn reserve_at_once(file: &fs::File, range: Range<u64>) -> io::Result<()> {
     let len = range.end - range.start;
     let with_flags = |flags| fallocate(file, flags, range.start, len).map_err(io::Error::from);
     match with_flags(FallocateFlags::KEEP_SIZE) {
