@@ -11,7 +11,7 @@
 use super::{
     Layout,
     plan::GAIN_DIVISOR,
-    reserve::{Pass, base_len},
+    reserve::{Pass, base_len, reflink_len},
     sizing::Sizing,
 };
 use crate::{
@@ -94,8 +94,9 @@ impl Options {
 impl Layout {
     /// The space for a store in which a measurement finds `live` bytes.
     pub(super) fn space_needed(&self, live: u64) -> u64 {
-        // The last term is the space for the directory, which is largest on XFS.
-        let ballast = 2 * self.standby_len + self.pool_len_max(live) + self.base_len;
+        // Only XFS needs this much, for the directory and for reflink copies.
+        let pool_floor = self.base_len + reflink_len(self.base_len);
+        let ballast = 2 * self.standby_len + self.pool_len_max(live) + pool_floor;
         // The active segment may be a standby file, or may have as much unused space.
         let active = self.unused_len_max() + self.resume_len();
         ballast + self.segments_len_max(live) + live / INDEX_DIVISOR + active

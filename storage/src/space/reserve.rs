@@ -31,6 +31,11 @@ pub(crate) fn base_len(options: &Options, block: u64) -> u64 {
     options.reserve().max(STANDBY_LEN_MIN).max(STANDBY_BLOCKS_MIN * block).next_multiple_of(PAGE)
 }
 
+/// The space for replacing both standby files of a small State, once a reflink copy shares them.
+pub(crate) const fn reflink_len(base_len: u64) -> u64 {
+    2 * (base_len + base_len / 8)
+}
+
 impl Layout {
     /// The least bytes of future entries that the rewrite pool covers.
     pub(crate) fn pool_step(&self) -> u64 {

@@ -33,7 +33,7 @@ use crate::{
     failures::report,
     fs::{Access, Dir, Fs},
     segment::{Segment, build::BlankFile},
-    space::reserve::STANDBY_LEN_MIN as LEN_MIN,
+    space::reserve::{STANDBY_LEN_MIN as LEN_MIN, reflink_len},
 };
 
 /// The ballast files.
@@ -54,7 +54,7 @@ impl Ballast {
     /// The files are created by restocking, or adopted with [`Self::claim`].
     pub(crate) fn new(fs: &Arc<dyn Fs>, base_len: u64) -> Self {
         let [first, second, pool] = NAMES.map(|name| BallastFile::new(fs, name));
-        let for_copies = if fs.has_reflinks() { 2 * (base_len + base_len / 8) } else { 0 };
+        let for_copies = if fs.has_reflinks() { reflink_len(base_len) } else { 0 };
         let rename_len = (fs.rename_space() + for_copies).next_multiple_of(PAGE);
         let fs = Arc::clone(fs);
         let standby = [first, second];

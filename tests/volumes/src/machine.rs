@@ -93,12 +93,11 @@ impl Volume for Machine {
 
 impl SizedVolume for Machine {
     fn with_free_space(&mut self, len: u64) -> Check<Arc<dyn Fs>> {
+        // Shortening the filler would free less on btrfs, which frees only whole extents.
+        let placeholder = self.mount.dir().join("placeholder");
+        run(Command::new("fallocate").arg("-l").arg(len.to_string()).arg(&placeholder))?;
         self.fill()?;
-        let shorten = || {
-            let filler = fs::File::options().write(true).open(self.filler())?;
-            filler.set_len(filler.metadata()?.len().saturating_sub(len))
-        };
-        shorten().map_err(|e| format!("cannot free space: {e}"))?;
+        fs::remove_file(placeholder).map_err(|e| format!("cannot free space: {e}"))?;
         // Some file systems free the blocks only with their next commit.
         run(Command::new("sync").arg("-f").arg(self.filler()))?;
         Ok(self.fs())
