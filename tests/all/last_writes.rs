@@ -178,15 +178,16 @@ fn no_flipped_bit_of_the_last_batch_is_taken_for_a_torn_write() {
             let what = format!("{mode}, {key:?}, recycled {is_recycled}, byte {}", at - last.at);
             let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
             let (offset, bit) = (at as u64, u8::try_from(bit % 8).unwrap());
-            let is_found = |it: &Finding| match is_recycled {
+            let sections_len = u32::from_le_bytes(bytes[last.at + 8..][..4].try_into().unwrap());
+            let is_corrected = is_recycled || at < last.at + 40 + sections_len as usize;
+            let is_found = |it: &Finding| match is_corrected {
                 true => (it.code, it.offset) == (Code::W105, offset),
                 false => it.evidence == Some(Evidence::FlippedBit { offset, bit }),
             };
             assert!(report.findings.iter().any(is_found), "{what}: {report}");
             assert!(!report.vote_maybe_lost(), "{what}: {report}");
             match opened {
-                // A torn write can leave the same there, so the open completes the batch.
-                log if is_recycled => {
+                log if is_corrected => {
                     assert_eq!(report.outcome(), Outcome::Heals, "{what}: {report}");
                     assert_eq!(report.advice(), Advice::Start, "{what}: {report}");
                     let (log, next) = (log.unwrap(), subject.log.next_log_index());

@@ -1,8 +1,11 @@
-//! Corrects a single wrong bit in the last writes of a recycled file.
+//! Corrects a single wrong bit in the last writes, which their digest has confirmed.
 //!
-//! There, a sector that a torn write did not reach keeps its old contents, which may differ from the
-//! new ones in one bit. So the batch may or may not have been acknowledged, and the only answer that is
-//! right in both cases is to complete it. Its digest has confirmed the bit.
+//! In a recycled file, a sector that a torn write did not reach keeps its old contents, which may
+//! differ from the new ones in one bit. So the batch may or may not have been acknowledged, and the only
+//! answer that is right in both cases is to complete it.
+//!
+//! In other files, only the header and sections of a batch are corrected. Without them, a repair could
+//! not tell which entries the batch has replaced, and would drop all uncommitted ones.
 
 use crate::{
     error::{Error, Result},

@@ -25,7 +25,7 @@ pub(crate) struct FlippedBit {
     pub(crate) batch: Option<FoundBatch>,
 }
 
-/// The right value of a byte with a flipped bit in a recycled file. An open writes it, and the tools
+/// The right value of a byte with a flipped bit. An open writes it, and the tools
 /// read the file [as if it had](SegmentFile::corrected).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Correction {
@@ -34,9 +34,13 @@ pub(crate) struct Correction {
 }
 
 impl SegmentFile {
-    /// Returns the correction of a `flipped` bit, if the file is recycled.
+    /// Returns the correction of a `flipped` bit in a recycled file or in the metadata of a batch.
     pub(super) fn correction(&self, flipped: Option<FlippedBit>) -> Result<Option<Correction>> {
-        let Some(FlippedBit { offset, bit, .. }) = flipped.filter(|_| self.header.recycled) else {
+        let is_corrected = |it: &FlippedBit| {
+            let end = it.batch.map_or(0, |at| at.offset + at.header.metadata_len() as u64);
+            self.header.recycled || it.offset < end
+        };
+        let Some(FlippedBit { offset, bit, .. }) = flipped.filter(is_corrected) else {
             return Ok(None);
         };
         Ok(self.read(offset, 1)?.pop().map(|byte| Correction { offset, byte: byte ^ (1 << bit) }))
