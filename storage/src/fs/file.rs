@@ -173,7 +173,8 @@ pub trait File: Send + Sync + fmt::Debug {
         Ok(false)
     }
 
-    /// Like [`File::is_sole`], for a file that has no hard link left.
+    /// Like [`File::is_sole`], for a file that has no hard link left. On Linux, this also detects the
+    /// mappings of other handles and processes.
     ///
     /// # Errors
     /// Any file system error.

@@ -108,6 +108,9 @@ pub(super) fn map(file: &File, maps: &Maps) -> io::Result<Option<Bytes>> {
     let Some(reservation) = Reservation::new(file.metadata()?.len(), mapped_len_max()) else {
         return Ok(None);
     };
+    // See `File::is_deleted`. On Linux, the lock lasts as long as the mapping.
+    #[cfg(unix)]
+    let _ = fs2::FileExt::try_lock_shared(file);
     // SAFETY: `Mmap` is unsound if bytes that are read through it change or are truncated away.
     // The engine maps only files that it has sealed or renamed into place, and unlinking leaves the
     // mapped inode intact. It shortens a segment only beyond the sealed length, where no reader

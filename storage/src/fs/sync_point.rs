@@ -24,8 +24,8 @@ pub enum SyncPoint {
     Trim,
     /// The marker that records the trim as durable, before the trimmed files are deleted.
     TrimMarker,
-    /// The root directory after a trimmed segment was moved out of it, before the file is recycled
-    /// (`Options::reuse_files`). This is not a separate call: the next rotation's sync covers it.
+    /// The root directory after a trimmed segment has left it, before the file is emptied or recycled
+    /// (`Options::reuse_files`). For the latter, the next rotation's sync usually covers it.
     LostName,
 }
 

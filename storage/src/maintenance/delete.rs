@@ -279,7 +279,7 @@ impl Deleter {
             return failed.push(segment);
         }
         self.record_unlinked(&segment);
-        if let Some(Err(e)) = file.map(|file| segment.free(&**fs, file, pace)) {
+        if let Some(Err(e)) = file.map(|file| segment.free(&**fs, options, file, pace)) {
             report(&**fs, "delete a segment", &e);
         }
     }

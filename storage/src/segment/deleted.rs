@@ -10,7 +10,7 @@ use std::{
 
 use super::{Segment, fill, header::BATCHES_OFFSET};
 use crate::{
-    fs::{Access, Dir, File, Fs, Process, map},
+    fs::{Access, Dir, File, Fs, Process, SyncPoint, map},
     layout::segment_name,
     options::{Options, ReadMode},
 };
@@ -64,11 +64,14 @@ impl Segment {
     pub(crate) fn free(
         self: Arc<Self>,
         fs: &dyn Fs,
+        options: &Options,
         file: Arc<dyn File>,
         pace: Pace,
     ) -> io::Result<()> {
         // DURABILITY: the removal of the name, so that no crash leaves a shortened segment.
-        fs.sync_dir(Dir::Root)?;
+        if !options.test_switches.omitted_sync.is(SyncPoint::LostName) {
+            fs.sync_dir(Dir::Root)?;
+        }
         self.closer.file.get_or_init(|| (file, Process::default()));
         let Some(closer) = Arc::into_inner(self).map(|segment| segment.closer) else {
             return Ok(());

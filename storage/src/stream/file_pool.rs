@@ -113,10 +113,10 @@ impl TrimmedFile {
         Some(Self { name, segment: Arc::clone(segment), is_synced: false })
     }
 
-    pub(crate) fn delete(self, fs: &dyn Fs, pace: Pace) {
+    pub(crate) fn delete(self, fs: &dyn Fs, options: &Options, pace: Pace) {
         remove(fs, &self.name);
         let file = Arc::clone(&self.segment.file);
-        if let Err(e) = self.segment.free(fs, file, pace) {
+        if let Err(e) = self.segment.free(fs, options, file, pace) {
             report(fs, "delete a segment", &e);
         }
     }
@@ -223,7 +223,7 @@ impl FilePool {
             let Some(at) = self.waiting.iter().position(TrimmedFile::has_reader) else {
                 return false;
             };
-            self.waiting.remove(at).delete(&*self.fs, Pace::AtOnce);
+            self.waiting.remove(at).delete(&*self.fs, &self.options, Pace::AtOnce);
         }
         let Some(file) = TrimmedFile::new(&*self.fs, &self.options, segment) else { return false };
         self.waiting.push(file);
@@ -262,7 +262,7 @@ impl FilePool {
             remove(&*self.fs, &blank.name);
             empty(&*blank.file);
         }
-        self.waiting.drain(..).for_each(|file| file.delete(&*self.fs, Pace::AtOnce));
+        self.waiting.drain(..).for_each(|file| file.delete(&*self.fs, &self.options, Pace::AtOnce));
         let had_partial = self.partial.release(&*self.fs);
         let had_staged = self.staged.release(&*self.fs);
         had_partial || had_staged || had_files

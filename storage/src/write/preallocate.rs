@@ -154,7 +154,7 @@ impl Preallocator {
             self.release(core);
         }
         for file in excess {
-            file.delete(&*core.fs, Pace::Steps);
+            file.delete(&*core.fs, &core.options, Pace::Steps);
         }
     }
 

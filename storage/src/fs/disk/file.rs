@@ -259,7 +259,14 @@ impl File for DiskFile {
             return read_unaligned(buf, offset, block, |blocks, at| self.read_direct(blocks, at));
         }
         let file = self.open()?;
-        read_until_eof(buf, offset, |rest, at| retry_on_eintr(|| file.read_at(rest, at)))
+        let len =
+            read_until_eof(buf, offset, |rest, at| retry_on_eintr(|| file.read_at(rest, at)))?;
+        // The writer empties the segments that it deletes, which must not look like damage.
+        let is_emptied = |stat: rustix::fs::Stat| stat.st_nlink == 0 && stat.st_size == 0;
+        if len == 0 && rustix::fs::fstat(&*file).is_ok_and(is_emptied) {
+            return Err(io::Error::new(ErrorKind::NotFound, "the file has been deleted"));
+        }
+        Ok(len)
     }
 
     #[cfg(target_os = "linux")]
@@ -371,7 +378,11 @@ impl File for DiskFile {
     }
 
     fn is_deleted(&self) -> io::Result<bool> {
-        Ok(self.maps.is_empty() && rustix::fs::fstat(&*self.open()?)?.st_nlink == 0)
+        let file = self.open()?;
+        // A mapping holds a shared lock, also in a process that has closed the log.
+        let is_unmapped =
+            || self.maps.is_empty() && fs2::FileExt::try_lock_exclusive(&*file).is_ok();
+        Ok(rustix::fs::fstat(&*file)?.st_nlink == 0 && is_unmapped())
     }
 
     fn inode(&self) -> io::Result<Option<(u64, u64)>> {

@@ -123,7 +123,12 @@ impl File for SimFile {
             Some(_) if bypasses_cache => PAGE,
             Some(len) => len,
         };
-        self.read_only_call(Call::Read, |inode| {
+        self.fs.read_only_call(Call::Read, |state| {
+            self.check_linked(state)?;
+            let inode = state.inode(self.ino);
+            if inode.live.len == 0 && state.links(self.ino) == 0 {
+                return Err(io::ErrorKind::NotFound.into());
+            }
             if inode.is_unit_unreadable(offset, buf.len() as u64, unit) {
                 return Err(Errno::IO.into());
             }

@@ -133,6 +133,31 @@ fn a_mapped_payload_stays_readable_after_its_segment_is_deleted() {
     assert!(mapped == payload(index));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn readers_of_a_closed_log_find_no_damage_after_a_later_deletion() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = Log::create(dir.path().join("log"), large_options()).unwrap();
+    fill_first_segment(&mut log);
+    let mut entries = log.entries(3..40, u64::MAX);
+    entries.next().unwrap().unwrap();
+    log.close().unwrap();
+    let fs = crate::fs::DiskFs::new(dir.path().join("log"));
+    let open = || fs.open(Dir::Root, &segment_name(2), Access::ReadWrite).unwrap();
+    trim(&mut Log::open(dir.path().join("log"), large_options()).unwrap().0);
+    assert!(entries.filter_map(Result::err).all(|error| error.is_not_found()));
+
+    // The first handle stands for another process.
+    let (mapped, file) = (open().map().unwrap(), open());
+    fs.unlink(Dir::Root, &segment_name(2)).unwrap();
+    assert!(!file.is_deleted().unwrap());
+    drop(mapped);
+    // A process that another test starts can briefly inherit the lock.
+    while !file.is_deleted().unwrap() {
+        std::thread::yield_now();
+    }
+}
+
 #[test]
 fn a_power_cut_during_the_steps_leaves_no_shortened_segment() {
     let fs = SimFs::new(1);
