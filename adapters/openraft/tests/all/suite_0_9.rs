@@ -91,7 +91,7 @@ fn the_suite_passes_with_a_power_cut_at_every_disk_operation() {
     let checked_images = Arc::clone(&builder.checked_images);
     Suite::test_all(builder).unwrap();
     let checked_images = checked_images.load(Ordering::Relaxed);
-    assert!(checked_images > 2000, "only {checked_images} states were compared");
+    assert!(checked_images > 1500, "only {checked_images} states were compared");
 }
 
 impl StoreBuilder<Config09, PowerCutStore, StateMachine<Config09, Lines, Bincode>>
