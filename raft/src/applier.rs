@@ -374,10 +374,6 @@ impl SnapshotJob {
     pub(crate) fn run(&self, store: &SnapshotStore) -> Option<Report> {
         let started = Instant::now();
         let written = self.write(store);
-        if written.as_ref().is_err_and(lacks_space) {
-            // Without a new snapshot the log cannot be trimmed, so the next attempt gets their space.
-            delete_older(store, 0);
-        }
         metrics::snapshot_saved(started.elapsed());
         // Not fatal: the log stays untrimmed until a later snapshot succeeds.
         let written = written.inspect_err(|error| {
@@ -391,8 +387,10 @@ impl SnapshotJob {
         let mark = written.ok()?;
         // A quiet node has no new entry at which it could replace its older snapshots, so writing the
         // marked one again does that. A sole voter keeps them, because it has no other copy.
-        if self.configuration.membership.voters().iter().count() > 1 {
-            delete_older(store, mark.id.index);
+        if self.configuration.membership.voters().iter().count() > 1
+            && let Err(error) = store.keep_only_marked(mark.id.index)
+        {
+            tracing::warn!(%error, "failed to delete older snapshots; take a snapshot again");
         }
         Some(Report::SnapshotTaken(mark))
     }
@@ -404,18 +402,6 @@ impl SnapshotJob {
         self.view.write_to(&mut writer)?;
         // DURABILITY: the file is synced and renamed before the log records its mark.
         Ok(writer.commit()?)
-    }
-}
-
-fn lacks_space(error: &std::io::Error) -> bool {
-    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded)
-}
-
-/// Deletes the snapshots before the marked one, if that is at `index_min` or later.
-fn delete_older(store: &SnapshotStore, index_min: Index) {
-    if let Err(error) = store.keep_only_marked(index_min) {
-        tracing::warn!(%error, "failed to delete older snapshots; the next snapshot tries again");
     }
 }
 

@@ -71,7 +71,9 @@ fn keeps_writing(mib: u64, value_len: usize, key_count: usize, is_one_down: bool
 #[ignore = "needs root, and takes minutes"]
 fn no_volume_stops_the_cluster_if_a_smaller_one_does_not() {
     let mut failures = Vec::new();
-    for (value_len, key_count, is_one_down) in [(1_100_000, 1, true), (200_000, 25, false)] {
+    for (value_len, key_count, is_one_down) in
+        [(1_100_000, 1, true), (200_000, 25, false), (2_000_000, 9, false), (500_000, 36, false)]
+    {
         let sizes = (60..100).step_by(5).chain((100..=300).step_by(20));
         let works = |mib| (mib, keeps_writing(mib, value_len, key_count, is_one_down));
         let results: Vec<_> = sizes.map(works).collect();

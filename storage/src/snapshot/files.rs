@@ -66,11 +66,6 @@ impl SnapshotFiles {
         }
     }
 
-    /// Returns the means for one snapshot to get its space.
-    pub(super) fn claim(&self) -> Claim {
-        Claim::new(self.permit.clone(), self.owner.get().cloned())
-    }
-
     /// Returns the path of a file, for error messages.
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.fs.file_path(Dir::Snapshots, name)

@@ -18,7 +18,8 @@ use crate::{
 };
 
 /// A write or another snapshot can take what a pass has freed, so there is a second one.
-const EFFORTS: [Effort; 4] = [Effort::SpareFiles, Effort::Obsolete, Effort::Pass, Effort::Pass];
+const EFFORTS: [Effort; 5] =
+    [Effort::SpareFiles, Effort::Obsolete, Effort::Pass, Effort::Pass, Effort::OlderSnapshots];
 
 /// What the log gives up, from the cheapest to the most costly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,13 +30,15 @@ pub(crate) enum Effort {
     Obsolete,
     /// Also what it frees on a full disk: garbage, preallocated ends and the excess of the pool.
     Pass,
+    /// The snapshots before the marked one, which the new one would soon replace.
+    OlderSnapshots,
 }
 
 /// The open log that shares its directory with the snapshots. The caller holds none of its locks.
 pub(crate) trait Owner: fmt::Debug + Send + Sync {
-    /// Frees space for `len` bytes. The log takes only what it needs until the result is dropped.
-    /// Returns `None` if it is closed.
-    fn yield_space(&self, effort: Effort, len: u64) -> Option<Arc<()>>;
+    /// Frees space for `len` bytes of a snapshot of `group`. The log takes only what it needs until the
+    /// result is dropped. Returns `None` if it is closed.
+    fn yield_space(&self, group: GroupNumber, effort: Effort, len: u64) -> Option<Arc<()>>;
 
     /// Tells it that a snapshot of `group` has got its final name.
     fn record_commit(&self, group: GroupNumber);
@@ -47,21 +50,36 @@ pub(crate) trait Owner: fmt::Debug + Send + Sync {
 /// One snapshot's claim on the space that the log has given up for it, if any.
 #[derive(Debug)]
 pub(super) struct Claim {
+    group: GroupNumber,
     permit: WritePermit,
     owner: Option<Weak<dyn Owner>>,
     yielded: Option<Arc<()>>,
 }
 
 impl Claim {
-    pub(super) const fn new(permit: WritePermit, owner: Option<Weak<dyn Owner>>) -> Self {
-        Self { permit, owner, yielded: None }
+    pub(super) const fn new(
+        group: GroupNumber,
+        permit: WritePermit,
+        owner: Option<Weak<dyn Owner>>,
+    ) -> Self {
+        Self { group, permit, owner, yielded: None }
     }
 
     /// Runs a call that changes `snapshots/` and needs about `len` bytes. It must be repeatable.
     pub(super) fn run<T>(
         &mut self,
         len: u64,
+        call: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        self.run_and_keep(len, call, || {})
+    }
+
+    /// Like [`Self::run`], and calls `keep` each time that the log has freed space.
+    pub(super) fn run_and_keep<T>(
+        &mut self,
+        len: u64,
         mut call: impl FnMut() -> io::Result<T>,
+        mut keep: impl FnMut(),
     ) -> io::Result<T> {
         let mut efforts = EFFORTS.into_iter();
         loop {
@@ -71,10 +89,11 @@ impl Claim {
                 result => return result,
             };
             let owner = self.owner.as_ref().and_then(Weak::upgrade);
-            self.yielded = efforts.next().and_then(|effort| owner?.yield_space(effort, len));
+            self.yielded = efforts.next().and_then(|it| owner?.yield_space(self.group, it, len));
             if self.yielded.is_none() {
                 return Err(error);
             }
+            keep();
         }
     }
 }

@@ -104,7 +104,7 @@ impl SnapshotStore {
     /// long.
     ///
     /// If the disk fills up, the snapshot's calls wait while the open log frees all the space that
-    /// it does not need.
+    /// it does not need. In the end, it deletes the snapshots before the marked one.
     ///
     /// # Errors
     /// `TooLarge` if `meta` is too long, `Invalid` if the index exceeds `INDEX_MAX`, and `Io` or
@@ -305,16 +305,26 @@ impl SnapshotStore {
         self.remove_obsolete(&[(self.group, Some(newest_marked))].into(), kept)
     }
 
-    /// For `hardlog-raft`: deletes all snapshots before the marked one, if that is at `index_min` or
-    /// later. Waits for the disk, and does nothing while a hold or a backup defers deletions.
+    /// Deletes all snapshots before the marked one, if that is at `index_min` or later. Waits for the
+    /// disk, and does nothing while a hold or a backup defers deletions. For `hardlog-raft`.
     ///
     /// # Errors
-    /// `Io`.
+    /// Those of [`Self::verify`] for the marked snapshot, in which case nothing is deleted; `Io`.
     #[doc(hidden)]
     pub fn keep_only_marked(&self, index_min: Index) -> Result<usize> {
         let owner = self.files.owner.get().and_then(Weak::upgrade);
         let marked = owner.and_then(|owner| owner.proven_mark(self.group, index_min));
-        marked.map_or(Ok(0), |marked| self.remove_older(marked, 1))
+        let oldest = self.listing()?.into_keys().next();
+        let Some(marked) = marked.filter(|id| oldest.is_some_and(|it| it.index < id.index)) else {
+            return Ok(0);
+        };
+        self.verify(marked)?;
+        self.remove_older(marked, 1)
+    }
+
+    /// The file length of the newest snapshot, or 0 if there is none or that is unknown.
+    pub(super) fn newest_len(&self) -> u64 {
+        self.listing().ok().and_then(|all| all.into_values().next_back()).unwrap_or(0)
     }
 
     /// [`SnapshotStore::remove_older`] for several groups, with one directory listing.

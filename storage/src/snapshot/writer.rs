@@ -53,7 +53,7 @@ pub struct SnapshotWriter {
     file: Arc<dyn File>,
     unfinished: String,
     claim: Claim,
-    /// A write has failed for lack of space, and has succeeded when it was repeated.
+    /// A write has failed for lack of space, and was repeated.
     has_repeated: bool,
     codec: Codec,
     header: SnapshotHeader,
@@ -91,7 +91,11 @@ impl SnapshotWriter {
         let (header, meta) = Self::header_and_meta(&store, &codec, id, meta)?;
         let (raw, header_crc) = header.encode();
         let front = [&raw[..], &meta].concat();
-        let mut claim = store.files.claim();
+        let mut claim = Claim::new(
+            store.name(id).group,
+            store.permit().clone(),
+            store.files.owner.get().cloned(),
+        );
         let (file, unfinished) = store.files.create(store.name(id), &mut claim)?;
         let chunk_size = store.chunk_size as usize;
         let mut writer = Self {
@@ -225,6 +229,10 @@ impl SnapshotWriter {
         );
         let files = &self.store.files;
         let name = self.store.name(self.id());
+        if self.has_repeated && !self.file.len().is_ok_and(|len| len == self.offset) {
+            let shortened = files.permit.run(|| self.file.truncate(self.offset));
+            shortened.map_err(|e| Error::io("write", &path, e))?;
+        }
         // DURABILITY: sync the contents before the rename. Otherwise a power loss could leave an
         // incomplete file under the name of a snapshot that the log depends on.
         if !self.store.omitted_sync.is(SyncPoint::Snapshot) {
@@ -335,8 +343,13 @@ impl SnapshotWriter {
         let end = self.offset + bytes.len() as u64;
         let Self { store, file, claim, has_repeated, .. } = self;
         let done = write_in_steps_with(&**file, bytes, self.offset, |piece, offset| {
-            claim.run(piece.len() as u64, || {
-                write_full(&**file, piece, offset).inspect_err(|_| *has_repeated = true)
+            let write = || write_full(&**file, piece, offset);
+            claim.run_and_keep(piece.len() as u64, write, || {
+                *has_repeated = true;
+                let len = store.newest_len();
+                // Appends would take what has been freed, so the file gets its likely length. If that
+                // fails, the snapshot may still be shorter than the last one.
+                let _ = store.permit().run(|| file.allocate(len));
             })
         });
         if done.as_ref().is_err_and(is_full) {

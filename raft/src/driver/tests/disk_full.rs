@@ -319,21 +319,3 @@ fn a_repeated_snapshot_replaces_the_older_one_unless_the_node_is_alone() {
         assert_eq!(count(&cluster), kept);
     }
 }
-
-#[test]
-fn a_snapshot_that_does_not_fit_gets_the_space_of_the_older_one() {
-    let mut cluster = TestCluster::new(1, 1, 1 << 30);
-    for command in ["first", "second"] {
-        cluster.settle(command);
-        cluster.snapshot(1);
-    }
-    cluster.settle("third");
-    let machine = cluster.machine(1);
-    let (disk, marked) = (machine.disk.clone(), machine.driver.log().snapshot_mark().unwrap());
-    machine.driver.log().reclaim().unwrap();
-    let next_create = When::Kind(Call::Create, disk.count(Call::Create));
-    disk.inject(Fault::from_then_on(next_create, Effect::Fail(ENOSPC)));
-    cluster.snapshot(1);
-    let left = cluster.machine(1).driver.log().snapshots().list().unwrap();
-    assert_eq!(left.iter().map(|it| it.id).collect::<Vec<_>>(), [marked.id]);
-}

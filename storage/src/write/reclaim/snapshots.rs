@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Owner for Reclamation {
-    fn yield_space(&self, effort: Effort, len: u64) -> Option<Arc<()>> {
+    fn yield_space(&self, group: GroupNumber, effort: Effort, len: u64) -> Option<Arc<()>> {
         let core = self.rotation.core();
         let claim = core.with_space(|space, stream| {
             // A snapshot can outlive the directory lock.
@@ -20,9 +20,12 @@ impl Owner for Reclamation {
             space.file_pool.release_all();
             Some(stream.yield_space())
         })?;
-        if effort != Effort::SpareFiles {
-            core.report("reclaim space", self.reclaim_for_snapshot(effort, len));
-        }
+        let result = match effort {
+            Effort::SpareFiles => Ok(()),
+            Effort::Obsolete | Effort::Pass => self.reclaim_for_snapshot(effort, len),
+            Effort::OlderSnapshots => core.snapshots.of_group(group).keep_only_marked(0).map(drop),
+        };
+        core.report("reclaim space", result);
         Some(claim)
     }
 

@@ -214,3 +214,45 @@ fn older_snapshots_are_given_up_only_for_a_mark_that_survives_a_power_cut() {
         log.snapshots().verify(newer.id).unwrap();
     }
 }
+
+#[test]
+fn a_snapshot_gets_the_space_of_the_older_one_only_if_the_marked_one_is_intact() {
+    for (is_received, is_intact) in [(false, true), (true, true), (false, false), (true, false)] {
+        let fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options(4 * MIB)).unwrap();
+        for _ in 0..2 {
+            append(&mut log, 64 << 10);
+            let mark = snapshot(&log, 4 * MIB, false).unwrap();
+            log.mark_snapshot(mark).unwrap();
+        }
+        append(&mut log, 64 << 10);
+        let names = fs.names(Dir::Snapshots);
+        if !is_intact {
+            fs.flip_bit(Dir::Snapshots, &names[1], MIB, 0);
+        }
+        fs.set_capacity(Some(fs.used()));
+        let written = snapshot(&log, 3 * MIB, is_received);
+        assert_eq!(fs.names(Dir::Snapshots).contains(&names[0]), !is_intact);
+        assert_eq!(written.is_ok_and(|mark| log.snapshots().verify(mark.id).is_ok()), is_intact);
+    }
+}
+
+#[test]
+fn appends_cannot_take_the_space_of_the_older_snapshot() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options(4 * MIB)).unwrap();
+    for _ in 0..2 {
+        append(&mut log, 64 << 10);
+        let mark = snapshot(&log, 4 * MIB, false).unwrap();
+        log.mark_snapshot(mark).unwrap();
+    }
+    fs.set_capacity(Some(fs.used()));
+    let fill = |log: &mut Log| while log.append_commands(1, [vec![7; 64 << 10]]).is_ok() {};
+    fill(&mut log);
+    let mut writer = log.snapshots().begin(log.last_id().unwrap(), b"").unwrap();
+    for _ in 0..4 {
+        writer.write_all(&vec![7; 1 << 20]).unwrap();
+        fill(&mut log);
+    }
+    writer.commit().unwrap();
+}
