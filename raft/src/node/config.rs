@@ -21,7 +21,8 @@ pub struct NodeConfig {
     /// If none of them matches the address stored in the log, the node may be a copy. It then dials
     /// only these addresses, until the log holds a current address for every member.
     pub peers: BTreeMap<NodeId, SocketAddr>,
-    /// The directory of its log.
+    /// The directory of its log. The node stays in it if the working directory or a link in this
+    /// path changes after the start.
     pub dir: PathBuf,
     /// The Raft settings.
     pub raft: Config,

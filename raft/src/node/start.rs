@@ -50,7 +50,7 @@ use crate::{
 const COUNTER_RAISE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result<Node, Error> {
-    let NodeBuilder { config, contacts, repair, policy, safeguards } = builder;
+    let NodeBuilder { mut config, contacts, repair, policy, safeguards } = builder;
     config.raft.check()?;
     if config.id == 0 || !config.peers.contains_key(&config.id) {
         return Err(Error::NotAPeer(config.id));
@@ -60,6 +60,13 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
         let examine = || Log::examine(&config.dir, config.log.clone());
         let fs = DiskFs::new(&config.dir);
         startup = startup.with_repair(config.peers.len(), &fs, &config.log, examine);
+    }
+    // A repair uses the path again later, when a link in it or the working directory may have
+    // changed. A directory that is missing needs no repair.
+    if startup.can_recover
+        && let Some(dir) = config.dir.canonicalize().ok().filter(|dir| dir.is_dir())
+    {
+        config.dir = dir;
     }
     let handle = Handle::new(&config);
     let (opened, report) = open(&config, startup, &handle.status_cell)?;

@@ -261,6 +261,24 @@ fn a_missing_segment_is_fetched_from_peers() {
     repairs_all(cluster);
 }
 
+#[cfg(unix)]
+#[test]
+fn a_repair_stays_in_its_directory_when_the_path_leads_elsewhere() {
+    let mut cluster = with_segments();
+    let [link, real, other] = [2, 100, 101].map(|id| cluster.dir(id));
+    fs::remove_file(&segments(&link)[1]).unwrap();
+    fs::rename(&link, &real).unwrap();
+    std::os::unix::fs::symlink(&real, &link).unwrap();
+    cluster.restart(2);
+    assert_eq!(cluster.status(2).standing, RecoveryState::Patient);
+    fs::remove_file(&link).unwrap();
+    fs::create_dir(&other).unwrap();
+    std::os::unix::fs::symlink(&other, &link).unwrap();
+    [1, 3].into_iter().for_each(|id| cluster.restart(id));
+    until("the node is repaired", || cluster.status(2).standing == RecoveryState::Whole);
+    assert_eq!(fs::read_dir(other).unwrap().count(), 0);
+}
+
 #[test]
 fn a_node_that_may_have_lost_a_vote_only_serves_repairs() {
     let mut cluster = with_segments();
