@@ -77,6 +77,7 @@ use self::apple as system;
 use self::bsd as system;
 #[cfg(target_os = "linux")]
 use self::linux as system;
+pub use self::owner::inherit_owner;
 use self::{
     dirs::Dirs,
     file::{Disk, DiskFile},

@@ -1,9 +1,29 @@
-//! Gives a directory that will be renamed to a target the owner that a log there would have.
+//! Creates the directories and files of a migration, which get their owner from the engine.
 //!
-//! The engine gives a new log's files the owner of their directory. A migration that runs as root
-//! therefore leaves a log that the service can open.
+//! A migration that runs as root therefore leaves nothing that the service cannot open.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs,
+    io::{self, Write},
+    path::Path,
+};
+
+/// Replaces the file at the absolute `path` with one that belongs to the owner of the log in
+/// `log_dir`. The caller syncs its name.
+pub(super) fn write_file(path: &Path, contents: &[u8], log_dir: &Path) -> io::Result<()> {
+    // Only a new file may be given away, and not one to which a link leads. If the old one stays,
+    // the next call fails.
+    let _ = fs::remove_file(path);
+    let mut file = fs::File::create_new(path)?;
+    // The old store may be on a file system without owners.
+    #[cfg(unix)]
+    let _ = hardlog::fs::disk::inherit_owner(&file, path, log_dir);
+    #[cfg(not(unix))]
+    let _ = log_dir;
+    file.write_all(contents)?;
+    // DURABILITY: each caller says what depends on the contents.
+    file.sync_all()
+}
 
 /// Creates the private directory `dir` unless it exists, and calls [`inherit_access`].
 ///
@@ -22,7 +42,8 @@ pub fn create_log_dir(dir: &Path, target: &Path) -> io::Result<()> {
 }
 
 /// Gives `dir` the owner, group and mode of `target`. If that is missing, `dir` gets the owner of the
-/// nearest directory above it. A change that this process may not make is skipped.
+/// nearest directory above it. A change is skipped if this process may not make it, or would lose
+/// its own access.
 ///
 /// # Errors
 /// Those of the system; `InvalidInput` if `dir` is a symbolic link.
@@ -38,17 +59,13 @@ pub fn inherit_access(dir: &Path, target: &Path) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a directory"));
     }
     let target = std::path::absolute(target)?;
-    let Some(model) = target.ancestors().find_map(|path| path.metadata().ok()) else {
-        return Ok(());
-    };
-    let exists = target.exists();
+    let Some(model) = target.ancestors().find(|path| path.exists()) else { return Ok(()) };
     // Some file systems have no modes or owners.
-    if exists {
-        let _ = file.set_permissions(model.permissions());
+    if let Ok(replaced) = target.metadata() {
+        let _ = fchown(&file, None, Some(replaced.gid()));
+        let _ = file.set_permissions(replaced.permissions());
     }
-    if exists || model.uid() != opened.uid() {
-        let _ = fchown(&file, Some(model.uid()), Some(model.gid()));
-    }
+    let _ = hardlog::fs::disk::inherit_owner(&file, &std::path::absolute(dir)?, model);
     Ok(())
 }
 

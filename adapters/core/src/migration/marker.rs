@@ -7,14 +7,13 @@
 //! An empty marker is the operator's statement that the node has not run on the store since.
 
 use std::{
-    fs,
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use hardlog::{Class, Log};
 
-use super::{Result, io_error, staging_of, sync_parent, with_suffix};
+use super::{Result, access::write_file, io_error, staging_of, sync_parent, with_suffix};
 
 /// The marker's name inside a directory, and the suffix of its name beside a file.
 const MARKER: &str = "migrated-to-hardlog";
@@ -118,25 +117,21 @@ impl Marker {
         }
     }
 
-    pub(super) fn set_pending(&self, log: &Log) -> Result<()> {
-        self.write_pending(&describe(log))
+    pub(super) fn set_pending(&self, dir: &Path, log: &Log) -> Result<()> {
+        self.write_pending(dir, &describe(log))
     }
 
     /// Prepares to mark a store that `log` is no fresh copy of. Call [`Self::confirm`] next.
-    pub(super) fn create(&self, log: &Log) -> Result<()> {
+    pub(super) fn create(&self, dir: &Path, log: &Log) -> Result<()> {
         // This describes no copy, so a start after a crash does not discard the log.
-        self.write_pending(format!("log {}\n", log.log_id()).as_bytes())
+        self.write_pending(dir, format!("log {}\n", log.log_id()).as_bytes())
     }
 
-    fn write_pending(&self, text: &[u8]) -> Result<()> {
-        let write = || {
-            let mut file = fs::File::create(&self.pending)?;
-            file.write_all(text)?;
-            // DURABILITY: a start after a power cut would refuse a copy that this file does not
-            // describe. That needs both its contents and its name.
-            file.sync_all()
-        };
-        write().map_err(io_error("write", &self.pending))?;
+    /// The file gets the owner of the log in `dir`.
+    fn write_pending(&self, dir: &Path, text: &[u8]) -> Result<()> {
+        // DURABILITY: a start after a power cut would refuse a copy that this file does not
+        // describe. That needs both its contents and its name.
+        write_file(&self.pending, text, dir).map_err(io_error("write", &self.pending))?;
         sync_parent(&self.pending)
     }
 

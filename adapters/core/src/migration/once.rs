@@ -154,7 +154,7 @@ impl MigrateOnce {
                 if migration.check_not_empty().is_ok() {
                     return Err(MigrationError::NotMigrated { dir, marker: marker.path });
                 }
-                marker.create(&opened.0)?;
+                marker.create(&dir, &opened.0)?;
                 (*opened, Some(marker))
             }
             Step::Compare(comparison) => comparison.finish(copied, has_later_vote)?,
@@ -163,7 +163,7 @@ impl MigrateOnce {
         // cut would then remove a log on which the node has voted.
         sync_parent(&dir)?;
         marker.as_ref().map_or(Ok(()), Marker::confirm)?;
-        origin.record(&opened.0)?;
+        origin.record(&dir, &opened.0)?;
         Ok(opened)
     }
 }
@@ -219,7 +219,8 @@ impl Comparison {
         if let Some(Err(error)) = state.map(|it| Record::write(&self.migration.target, log, &it)) {
             tracing::warn!(%error, "cannot record the old store's state; the next start retries");
         }
-        let is_marked = self.mark != Mark::Missing || self.marker.create(log).is_ok();
+        let is_marked =
+            self.mark != Mark::Missing || self.marker.create(&self.migration.target, log).is_ok();
         (self.opened, is_marked.then_some(self.marker))
     }
 
@@ -340,7 +341,7 @@ fn publish(mut migration: Migration, marker: Option<&Marker>) -> Result<()> {
     let staged = migration.staged()?;
     let log = staged.groups.default_log()?;
     source.map_or(Ok(()), |state| Record::write(&staged.staging.0, &log, &state))?;
-    marker.map_or(Ok(()), |marker| marker.set_pending(&log))?;
+    marker.map_or(Ok(()), |marker| marker.set_pending(&staged.staging.0, &log))?;
     drop(log);
     migration.finish()
 }

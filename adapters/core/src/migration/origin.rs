@@ -8,14 +8,13 @@
 //! It is a file because applications may use all the metadata slots that the adapters leave free.
 
 use std::{
-    fs,
-    io::{self, Write},
+    fs, io,
     path::{Component, Path, PathBuf},
 };
 
 use hardlog::Log;
 
-use super::{OldLog, Result, io_error, sync_parent};
+use super::{OldLog, Result, access::write_file, io_error, sync_parent};
 
 /// The file's name in the log's directory.
 pub(super) const ORIGIN_FILE: &str = "ORIGIN";
@@ -54,21 +53,17 @@ impl Origin {
         }
     }
 
-    /// Records that `log` replaces this old store.
-    pub(super) fn record(&self, log: &Log) -> Result<()> {
+    /// Records that `log`, which is in `dir`, replaces this old store.
+    pub(super) fn record(&self, dir: &Path, log: &Log) -> Result<()> {
         let contents = self.describe(log);
         if self.read()?.starts_with(&contents) {
             return Ok(());
         }
-        let write = || {
-            let mut file = fs::File::create(&self.file)?;
-            file.write_all(&contents)?;
-            // DURABILITY: the node may create files at the old path from now on. A start after a
-            // power cut would take those for a store that was never migrated.
-            file.sync_all()
-        };
+        // DURABILITY: the node may create files at the old path from now on. A start after a power
+        // cut would take those for a store that was never migrated.
+        let written = write_file(&self.file, &contents, dir);
         // A node must be able to start on a full disk, or it could not trim its log.
-        if let Err(error) = write() {
+        if let Err(error) = written {
             let file = self.file.display();
             tracing::warn!(%file, %error, "cannot record the log's origin; the next start retries");
             return Ok(());

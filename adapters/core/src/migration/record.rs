@@ -7,15 +7,11 @@
 //! never changes. It is separate from the [`Origin`](super::origin::Origin), because earlier
 //! releases compare all of that file.
 
-use std::{
-    fs,
-    io::{self, Write},
-    path::Path,
-};
+use std::{fs, io, path::Path};
 
 use hardlog::{EntryId, Index, Log};
 
-use super::{Result, io_error, sync_parent, with_suffix};
+use super::{Result, access::write_file, io_error, sync_parent, with_suffix};
 
 /// The file's name in the log's directory.
 pub(super) const RECORD_FILE: &str = "SOURCE";
@@ -90,16 +86,12 @@ impl Record {
     /// Records `state` in `dir`, which holds `log`.
     pub(super) fn write(dir: &Path, log: &Log, state: &StoreState) -> Result<()> {
         let path = dir.join(RECORD_FILE);
-        let write = || {
-            let unfinished = with_suffix(&path, ".new");
-            let mut file = fs::File::create(&unfinished)?;
-            file.write_all(state.describe(log).as_bytes())?;
-            // DURABILITY: a published log without the contents or the name of this file would
-            // refuse an unchanged old store.
-            file.sync_all()?;
-            fs::rename(unfinished, &path)
-        };
-        write().map_err(io_error("write", &path))?;
+        let unfinished = with_suffix(&path, ".new");
+        // DURABILITY: a published log without the contents or the name of this file would refuse an
+        // unchanged old store.
+        write_file(&unfinished, state.describe(log).as_bytes(), dir)
+            .and_then(|()| fs::rename(unfinished, &path))
+            .map_err(io_error("write", &path))?;
         sync_parent(&path)
     }
 

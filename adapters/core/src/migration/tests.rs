@@ -98,6 +98,52 @@ fn the_log_gets_the_owner_and_mode_of_its_directory() {
     }
 }
 
+#[cfg(unix)]
+#[test]
+fn every_file_of_a_start_gets_the_owner_of_the_log() {
+    use std::os::unix::fs::{MetadataExt, chown};
+
+    let root = tempfile::tempdir().unwrap();
+    let (dir, old) = (root.path().join("log"), root.path().join("old"));
+    fs::create_dir(&old).unwrap();
+    fs::write(old.join("entries"), "").unwrap();
+    // Only root can give a directory away.
+    let _ = chown(&root, Some(61_234), Some(61_234));
+    let owner = root.path().metadata().unwrap().uid();
+    let files = [origin::ORIGIN_FILE, record::RECORD_FILE].map(|name| dir.join(name));
+    let marker = old.join("migrated-to-hardlog");
+    // The first start copies, and the others replace what is missing.
+    for deleted in [&files[1], &marker, &files[0], &marker] {
+        drop(start(&dir, options(), &old, true).unwrap());
+        for file in files.iter().chain([&marker]) {
+            assert_eq!(file.metadata().unwrap().uid(), owner, "{}", file.display());
+        }
+        fs::remove_file(deleted).unwrap();
+    }
+}
+
+/// Root in a container may be able to change owners, but not to ignore permissions.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_migration_keeps_a_directory_that_it_could_not_use_after_a_change_of_owner() {
+    use std::os::unix::fs::{PermissionsExt, chown};
+
+    const VOLUME: &str = "HARDLOG_MIGRATED_VOLUME";
+    if let Some(volume) = std::env::var_os(VOLUME).map(PathBuf::from) {
+        return drop(start(&volume.join("log"), options(), volume.join("old"), true).unwrap());
+    }
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("old")).unwrap();
+    fs::set_permissions(&root, fs::Permissions::from_mode(0o775)).unwrap();
+    if chown(&root, Some(61_234), Some(0)).is_err() {
+        return eprintln!("no other user is tested, because that needs root");
+    }
+    let mut child = std::process::Command::new("setpriv");
+    child.args(["--bounding-set", "-all,+chown"]).arg(std::env::current_exe().unwrap());
+    let output = child.arg("a_migration_keeps_a_directory").env(VOLUME, root.path()).output();
+    assert!(root.path().join("old/migrated-to-hardlog").exists(), "{output:?}");
+}
+
 /// Starts as an adapter does, and returns whether that copies the old store, which has one entry if
 /// `has_data`.
 fn start(

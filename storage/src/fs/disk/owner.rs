@@ -17,6 +17,7 @@ use std::{
     fs::{File, Permissions},
     io::{self, ErrorKind},
     os::unix::fs::{MetadataExt, PermissionsExt, fchown},
+    path::Path,
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering},
@@ -26,6 +27,7 @@ use std::{
 use rustix::{
     fs::{Access, AtFlags, Mode, OFlags},
     io::Errno,
+    path::Arg,
 };
 
 use super::{descriptor::open_at, system};
@@ -44,6 +46,22 @@ const ACL_HEADER_LEN: usize = 4;
 const ACL_ENTRY_LEN: usize = 8;
 /// The tag of the entry for the file's own group, `ACL_GROUP_OBJ`.
 const ACL_GROUP_TAG: [u8; 2] = 4_u16.to_le_bytes();
+
+/// Treats `new`, which this process has just created at the absolute `path`, like a new file or
+/// subdirectory of the log in `root`. That directory need not hold a log yet.
+///
+/// # Errors
+/// `PermissionDenied` if the log's owner cannot open `new`, or any file system error.
+pub fn inherit_owner(new: &File, path: &Path, root: &Path) -> io::Result<()> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(ErrorKind::InvalidInput.into());
+    };
+    let source = OwnershipSource::default();
+    let root = File::open(root)?;
+    let is_dir = new.metadata()?.is_dir();
+    let wanted = if is_dir { source.for_subdir(&root)? } else { source.for_file(&root)? };
+    source.apply(&wanted, &File::open(parent)?, name, new)
+}
 
 /// What a new file or directory gets.
 #[derive(Clone, Debug)]
@@ -149,7 +167,7 @@ impl OwnershipSource {
         &self,
         wanted: &Ownership,
         dir: &File,
-        name: &str,
+        name: impl Arg,
         file: &File,
     ) -> io::Result<()> {
         // The owner changes last, because this process may be unable to change anything afterwards.
@@ -216,7 +234,7 @@ impl Ownership {
     }
 
     /// Lets the log's owner open the new file `name` in `dir`. Returns whether that took a change.
-    pub(super) fn hand_over(&self, dir: &File, name: &str, file: &File) -> io::Result<bool> {
+    pub(super) fn hand_over(&self, dir: &File, name: impl Arg, file: &File) -> io::Result<bool> {
         // Root can open the files of any user.
         if self.uid == ROOT_UID {
             return Ok(false);
@@ -247,7 +265,7 @@ impl Ownership {
 
     /// Changes the owner, unless this process could then no longer open the file. Root in a
     /// container may have the capability to change owners, but not the one to ignore permissions.
-    fn change_owner(&self, dir: &File, name: &str, file: &File) -> io::Result<()> {
+    fn change_owner(&self, dir: &File, name: impl Arg, file: &File) -> io::Result<()> {
         let before = file.metadata()?;
         fchown(file, Some(self.uid), Some(self.gid))?;
         let access = Access::READ_OK | Access::WRITE_OK;
