@@ -19,7 +19,10 @@ use std::{
 };
 
 use hardlog::{
-    Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::{Dir, Fs, disk::DiskFs}, layout::BACKUP_MARKER,
+    Batch, Entry, Groups, Log, Options, RecoveryReport,
+    backup::backup,
+    fs::{Dir, Fs, disk::DiskFs},
+    layout::BACKUP_MARKER,
 };
 use hardlog_adapter_core::loss::Loss;
 use hardlog_raft_engine::convert::source::lock;

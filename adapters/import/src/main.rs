@@ -43,7 +43,7 @@ entries of any type. --in-place does the same within DIR, and moves raft-engine'
 DIR/raft-engine-original; repeat it if it is interrupted. Their only options are the two
 sizes, --key-file and --compression, which is implied without a key.
 
---check changes nothing, and says whether each DIR will convert and how much space they need
+--check changes no data, and says whether each DIR will convert and how much space they need
 together. It has the options of --in-place.
 
 --revert turns DIR back into raft-engine's format, with its current data; repeat it if it is

@@ -42,7 +42,7 @@ pub fn convert_in_place(dir: &Path, options: &ImportOptions) -> Result<Option<Su
     }
 }
 
-/// Predicts [`convert_in_place`] without changing anything. Returns `None` if `dir` is already
+/// Rehearses [`convert_in_place`] without changing any data. Returns `None` if `dir` is already
 /// converted.
 ///
 /// # Errors

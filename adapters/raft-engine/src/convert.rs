@@ -13,10 +13,9 @@ mod items;
 #[cfg(not(unix))]
 mod non_unix;
 #[cfg(unix)]
-mod obstacles;
-#[cfg(unix)]
 mod owner;
 mod progress;
+mod rehearsal;
 mod replay;
 #[doc(hidden)]
 pub mod revert;
@@ -36,6 +35,8 @@ use hardlog::{
     layout::{RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER},
 };
 
+#[cfg(not(unix))]
+use self::non_unix as owner;
 pub use self::{
     check::{Forecast, check},
     copy::Summary,
@@ -47,13 +48,11 @@ use self::{
     owner::{Caller, Owner},
     source::Source,
 };
-#[cfg(not(unix))]
-use self::{non_unix as obstacles, non_unix as owner};
 use crate::{
     Config, Error, Result,
     directory::{
-        Directories, LOCK, ORIGINAL, STAGING, Step, VERIFIED, remove_emptied_originals,
-        remove_tree, replace_with_dir, staged_name, sync, sync_file,
+        Directories, LOCK, ORIGINAL, STAGING, Step, VERIFIED, remove_tree, replace_with_dir,
+        staged_name, sync, sync_file,
     },
     originals::{new_list, write_list},
 };
@@ -127,8 +126,7 @@ fn convert(
     }
     let sources = directories.sources()?;
     let owner = Owner::of_source(&directories, caller)?;
-    obstacles::check(&directories, &owner)?;
-    sources.iter().try_for_each(|dir| prepare(dir, &owner))?;
+    sources.iter().try_for_each(|dir| create_lock(dir, &owner))?;
     let dir = &directories.main;
     let _span = tracing::info_span!("convert", dir = %dir.display()).entered();
     let mut source = Source::open(&sources, config).map_err(SourceError::into_error)?;
@@ -175,9 +173,8 @@ pub fn guard(dir: &Path) -> Result<()> {
     Directories::only(dir).guard()
 }
 
-/// Frees the name for raft-engine's files in `dir`, and creates the file that locks it out.
-fn prepare(dir: &Path, owner: &Owner) -> Result<()> {
-    remove_emptied_originals(dir, &mut || Ok(()))?;
+/// Creates the file that locks raft-engine out of `dir`.
+fn create_lock(dir: &Path, owner: &Owner) -> Result<()> {
     let lock = dir.join(LOCK);
     if !lock.exists() {
         DiskFs::new(dir).create(Dir::Root, LOCK).map_err(Error::io("create", &lock))?;
@@ -207,8 +204,9 @@ fn stage(
 ) -> Result<Summary> {
     step()?;
     discard(directories)?;
+    rehearsal::rehearse(directories, owner, step)?;
     let mut build = || {
-        let log = owner.create_staging(directories, step)?;
+        let log = directories.create_staging(|dir, name| owner.create_dir(dir, name, step))?;
         secure_install(directories, source, owner, step)?;
         step()?;
         let summary = copy_source(source, &log, options)?;
@@ -237,7 +235,7 @@ fn secure_install(
         write_list(&original, &list)?;
         owner.give(&original.join(VERIFIED))?;
         owner.create_dir(dir, &staged_name(RAFT_ENGINE_GUARD), step)?;
-        space::pad(dir, padding_len)?;
+        owner.give(&space::pad(dir, padding_len)?)?;
     }
     space::copy_up(directories)?;
     owner.create_dir(main, &staged_name(LOCK), step)?;

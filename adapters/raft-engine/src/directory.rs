@@ -53,6 +53,8 @@ pub(crate) const VERIFIED: &str = "verified";
 /// The subdirectory in which a revert writes raft-engine's files.
 pub(crate) const STAGED_REVERT: &str = "raft-engine-staged";
 pub(crate) const PADDING: &str = "padding";
+/// With its staged name, the subdirectory in which a conversion tries its operations.
+pub(crate) const REHEARSAL: &str = "rehearsal";
 
 /// Called before each change that a conversion makes to a directory. Tests fail or copy it there.
 pub(crate) type Step<'a> = &'a mut dyn FnMut() -> io::Result<()>;
@@ -156,18 +158,22 @@ impl Directories {
 
     /// Creates the staging directory, which the caller syncs. Returns the place for the log in it.
     #[cfg(feature = "convert")]
-    pub(crate) fn create_staging(&self, step: Step<'_>) -> Result<PathBuf> {
-        let staging = create_dir(&self.main, STAGING, step)?;
+    pub(crate) fn create_staging(
+        &self,
+        mut create: impl FnMut(&Path, &str) -> Result<PathBuf>,
+    ) -> Result<PathBuf> {
+        let staging = create(&self.main, STAGING)?;
         if self.spill.is_some() {
-            create_dir(&staging, USES_SPILL, step)?;
+            create(&staging, USES_SPILL)?;
         }
-        create_dir(&staging, STAGED_LOG, step)
+        create(&staging, STAGED_LOG)
     }
 
     /// Removes everything that has a staged name.
     pub(crate) fn remove_staged(&self) -> Result<()> {
         for dir in self.all() {
-            for name in [ORIGINAL, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, LOCK, PADDING] {
+            for name in [ORIGINAL, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, LOCK, PADDING, REHEARSAL]
+            {
                 remove_tree(&dir.join(staged_name(name)))?;
             }
         }
@@ -497,7 +503,11 @@ pub(crate) fn rename(from: &Path, to: &Path, step: Step<'_>) -> Result<()> {
         renamed => return renamed.map_err(Error::io("move", from)),
     }
     if !from.is_dir() {
-        let why = format!("{} is on a separate mount; unmount it, and try again", to.display());
+        let why = format!(
+            "{} is on a separate mount, or in another project; unmount it or correct the \
+             project id, and try again",
+            to.display()
+        );
         return Err(Error::io("move", from)(io::Error::new(ErrorKind::CrossesDevices, why)));
     }
     create_log_dir(to, from).map_err(Error::io("create", to))?;

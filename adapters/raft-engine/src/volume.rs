@@ -24,12 +24,10 @@ pub(crate) fn is_layered(dir: &Path) -> bool {
     mount_of(dir).is_some_and(|mount| mount.is_overlay)
 }
 
-/// Whether `path` is a mount or a subvolume of its own, and not a plain part of its parent `dir`.
-#[cfg(all(feature = "convert", unix))]
+/// Whether the file `path` is a mount of its own, and not a plain part of its parent `dir`.
+#[cfg(feature = "convert")]
 pub(crate) fn is_separate(path: &Path, dir: &Path) -> bool {
-    // On overlayfs, a file has the device of its layer.
-    let is_other_device = path.is_dir() && device_of(path) != device_of(dir);
-    is_other_device || mount_id(path).zip(mount_id(dir)).is_some_and(|(own, other)| own != other)
+    mount_id(path).zip(mount_id(dir)).is_some_and(|(own, other)| own != other)
 }
 
 fn mount_of(path: &Path) -> Option<Mount> {

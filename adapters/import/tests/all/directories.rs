@@ -107,8 +107,12 @@ fn root_converts_and_reverts_for_the_owner_of_the_files() {
 
 #[test]
 fn the_service_finishes_a_conversion_that_root_has_left_at_any_step() {
+    [0o2775, 0o1777].into_iter().for_each(finish_after_each_step);
+}
+
+fn finish_after_each_step(mode: u32) {
     for failing in 0.. {
-        let Some((home, expected)) = write_as_service(0o2775) else { return };
+        let Some((home, expected)) = write_as_service(mode) else { return };
         let home = home.path();
         let config = config(home);
         let mut numbers = 0..;
@@ -256,6 +260,93 @@ fn subvolumes_of_btrfs_share_their_space() {
     assert!(text.contains("space for disk/a/raft and other/raft:"), "{text}");
     assert!(run("btrfs", &["subvolume", "create", "disk/a/raft/tmp"]));
     assert_refused(&disk.join("a"), "tmp: it is a separate mount");
+}
+
+#[test]
+fn files_outside_the_project_of_their_directory_are_refused() {
+    let root = temp_dir();
+    let [image, home] = ["image", "disk"].map(|name| root.path().join(name));
+    fs::File::create(&image).unwrap().set_len(400 << 20).unwrap();
+    let run = |script: &str| {
+        let output = Command::new("sh").args(["-c", script]).current_dir(&root).output();
+        output.unwrap().status.success()
+    };
+    if !run("mkdir disk && mkfs.xfs image") {
+        return eprintln!("XFS is not tested, because that needs xfsprogs");
+    }
+    let Some(_disk) = Mount::new(&["-o", "loop", image.to_str().unwrap()], &home) else { return };
+    let expected = write_source(&home);
+    fs::create_dir(home.join("raft/tmp")).unwrap();
+    let join = |paths: &str| {
+        let script = "xfs_io -r -c 'chproj 42' $it; [ -f $it ] || xfs_io -r -c 'chattr +P' $it";
+        assert!(run(&format!("cd disk; for it in {paths}; do {script}; done")));
+    };
+    for (paths, part) in
+        [("raft", "raft/0"), ("raft/0*", "raft/tmp"), ("raft/tmp spill", "spill/0")]
+    {
+        join(paths);
+        assert_refused(&home, part);
+        assert_refused(&home, "project id");
+    }
+    // `LOCK` is only removed, so its project does not matter.
+    join("spill/0*");
+    serve(&home, &expected);
+}
+
+#[test]
+fn root_without_some_capabilities_converts_and_reverts_or_changes_nothing() {
+    let sets =
+        ["", ",+chown", ",+dac_override", ",+chown,+dac_override", ",+chown,+dac_override,+fowner"];
+    for (kept, mode) in sets.into_iter().flat_map(|it| [(it, 0o777), (it, 0o1777)]) {
+        let Some((home, expected)) = write_as_service(mode) else { return };
+        let home = home.path();
+        let names = || ["raft", "spill"].map(|dir| fs::read_dir(home.join(dir)).unwrap().count());
+        let run = |form: &str| {
+            let before = names();
+            let mut command = Command::new("setpriv");
+            command.args(["--bounding-set", &format!("-all{kept}")]).current_dir(home);
+            command.args([
+                env!("CARGO_BIN_EXE_hardlog-import"),
+                form,
+                "raft",
+                "--spill-dir",
+                "spill",
+            ]);
+            let output = command.output().unwrap();
+            assert!(output.status.success() || names() == before, "{kept} {mode:o}: {output:?}");
+            output.status.success()
+        };
+        let works = kept.contains("fowner") || kept.contains("chown,+dac") && mode == 0o777;
+        assert_eq!([run("--check"), run("--in-place")], [works; 2], "{kept} {mode:o}");
+        let expected = run_as(SERVICE, || serve(home, &expected));
+        assert_eq!(run("--revert"), works, "{kept} {mode:o}");
+        let read = || match works {
+            true => theirs::Subject::read_directory(&settings(home)),
+            false => ours::Subject::read_directory(&settings(home)),
+        };
+        assert!(run_as(SERVICE, read) == expected);
+    }
+}
+
+#[test]
+fn a_file_with_an_attribute_that_forbids_its_move_is_refused() {
+    let home = temp_dir();
+    let home = home.path();
+    let expected = write_source(home);
+    let file = files(&home.join("raft")).into_keys().next().unwrap();
+    for (attribute, name) in [("i", &*file), ("a", &*file), ("a", ".")] {
+        let change = |sign: &str| {
+            let mut command = Command::new("chattr");
+            command.arg(format!("{sign}{attribute}")).arg(home.join("raft").join(name));
+            command.output().is_ok_and(|output| output.status.success())
+        };
+        if !change("+") {
+            return eprintln!("no attribute is tested, because that needs root and chattr");
+        }
+        let refused = std::panic::catch_unwind(|| assert_refused(home, "immutable"));
+        assert!(change("-") && refused.is_ok());
+    }
+    serve(home, &expected);
 }
 
 /// A container's view of an image. Its changes go to a volume of their own.

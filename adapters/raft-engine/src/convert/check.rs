@@ -1,4 +1,4 @@
-//! Predicts a conversion, without changing anything.
+//! Rehearses a conversion and estimates its space, without changing any data.
 
 use hardlog::Options;
 
@@ -6,8 +6,8 @@ use super::{
     copy::Summary,
     error::SourceError,
     gap::Gap,
-    obstacles,
     owner::{Caller, Owner},
+    rehearsal::{rehearse, unless_disk_full},
     source::Source,
     space,
 };
@@ -33,8 +33,8 @@ pub struct Forecast {
     pub volume: Option<u64>,
 }
 
-/// Reads all that [`in_place`](super::in_place) would copy. Returns `None` if the directory is
-/// already converted.
+/// Reads all that [`in_place`](super::in_place) would copy, and tries its moves and changes of
+/// owner in a temporary subdirectory. Returns `None` if the directory is already converted.
 ///
 /// # Errors
 /// Those for which a conversion would refuse the files or the directories; `Other` if there are none, or a conversion
@@ -53,8 +53,10 @@ pub fn check(config: &Config, options: &Options) -> Result<Option<Forecast>> {
         return Ok(None);
     }
     let sources = directories.sources()?;
-    obstacles::check(&directories, &Owner::of_source(&directories, Caller::Tool)?)?;
+    let _lock = directories.lock()?;
     let source = Source::read(&sources).map_err(SourceError::into_error)?;
+    let owner = Owner::of_source(&directories, Caller::Tool)?;
+    unless_disk_full(rehearse(&directories, &owner, &mut || Ok(())))?;
     let volume = volume_of(dir);
     space::check_spill(&directories, &source)?;
     let log_len = space::needed_len(&source, config, options)?;

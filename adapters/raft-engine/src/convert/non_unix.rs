@@ -1,10 +1,13 @@
-//! Replaces `owner` and `obstacles` on systems where a new file inherits the access of its directory.
+//! Replaces `owner` on systems where a new file inherits the access of its directory.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use crate::{
     Result,
-    directory::{Directories, Step, check_no_originals, create_dir},
+    directory::{Directories, Step, create_dir},
 };
 
 #[derive(Clone, Copy)]
@@ -24,16 +27,12 @@ impl Owner {
         Ok(Self)
     }
 
-    pub(super) fn create_dir(&self, dir: &Path, name: &str, step: Step<'_>) -> Result<PathBuf> {
-        create_dir(dir, name, step)
+    pub(super) fn check_access(&self, _path: &Path, _is_written: bool) -> io::Result<()> {
+        Ok(())
     }
 
-    pub(super) fn create_staging(
-        &self,
-        directories: &Directories,
-        step: Step<'_>,
-    ) -> Result<PathBuf> {
-        directories.create_staging(step)
+    pub(super) fn create_dir(&self, dir: &Path, name: &str, step: Step<'_>) -> Result<PathBuf> {
+        create_dir(dir, name, step)
     }
 
     pub(super) fn give_log(&self, _root: &Path) -> Result<()> {
@@ -49,6 +48,6 @@ impl Owner {
     }
 }
 
-pub(super) fn check(directories: &Directories, _owner: &Owner) -> Result<()> {
-    directories.all().try_for_each(check_no_originals)
+pub(super) fn take_back_on_error(_dir: &Path, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    work()
 }

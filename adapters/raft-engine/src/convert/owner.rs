@@ -6,7 +6,7 @@
 //! prepares a volume like this for `fsGroup`, so that the user of a pod can change.
 
 use std::{
-    fs::{self, File, Metadata, Permissions},
+    fs::{self, File, Permissions},
     io::{self, ErrorKind},
     os::unix::fs::{MetadataExt, PermissionsExt, fchown},
     path::{Path, PathBuf},
@@ -16,13 +16,14 @@ use hardlog::{
     fs::Dir,
     layout::{Classified, classify},
 };
+use rustix::process::geteuid;
 
 use crate::{
     Error, Result,
-    directory::{Directories, STAGING, Step, create_dir, names},
+    directory::{Directories, Step, create_dir, names},
 };
 
-pub(super) const ROOT_UID: u32 = 0;
+const ROOT_UID: u32 = 0;
 const SET_GROUP_ID: u32 = 0o2000;
 const USER_BITS: u32 = 0o700;
 const GROUP_READ_WRITE: u32 = 0o060;
@@ -81,20 +82,17 @@ impl Owner {
         self.caller == Caller::Tool && ![uid, ROOT_UID].contains(&self.uid)
     }
 
-    /// Fails if a process of the user `uid` cannot leave files that the service can use.
-    pub(super) fn check_creator(&self, uid: u32) -> io::Result<()> {
-        if uid != ROOT_UID && self.is_locked_out_by(uid) { Err(self.refusal()) } else { Ok(()) }
-    }
-
-    /// Fails unless the service has the permission `bits`, from 0 to 7, for a directory to which a
-    /// process of the user `uid` has them.
-    pub(super) fn check_mode(&self, dir: &Metadata, bits: u32, uid: u32) -> io::Result<()> {
-        let shift = match dir {
-            _ if dir.uid() == self.uid => 6,
-            _ if [self.gid, self.dir_gid].contains(&dir.gid()) => 3,
+    /// Fails if the mode of the directory `path`, which this process can use, excludes the service.
+    /// That cannot be tried for another user.
+    pub(super) fn check_access(&self, path: &Path, is_written: bool) -> io::Result<()> {
+        let dir = fs::metadata(path)?;
+        let bits = if is_written { 0o7 } else { 0o5 };
+        let shift = match (dir.uid(), dir.gid()) {
+            (uid, _) if uid == self.uid => 6,
+            (_, gid) if [self.gid, self.dir_gid].contains(&gid) => 3,
             _ => 0,
         };
-        if !self.is_other_than(uid) || (dir.mode() >> shift) & bits == bits {
+        if !self.is_other_than(geteuid().as_raw()) || (dir.mode() >> shift) & bits == bits {
             return Ok(());
         }
         let why = format!("user {}, who owns the data, lacks access to it", self.uid);
@@ -114,17 +112,6 @@ impl Owner {
     pub(super) fn create_dir(&self, dir: &Path, name: &str, step: Step<'_>) -> Result<PathBuf> {
         let new = create_dir(dir, name, step)?;
         self.give(&new).map(|()| new)
-    }
-
-    /// Creates the staging directory. The log in it inherits its user.
-    pub(super) fn create_staging(
-        &self,
-        directories: &Directories,
-        step: Step<'_>,
-    ) -> Result<PathBuf> {
-        let log = directories.create_staging(step)?;
-        self.give(&directories.main.join(STAGING))?;
-        self.give(&log).map(|()| log)
     }
 
     /// Gives away the new log in `root`. Its later files inherit that from its segments.
@@ -175,6 +162,13 @@ impl Owner {
         // DURABILITY: a power cut after the commit must not return the file to its creator.
         file.sync_all()
     }
+}
+
+/// Runs `work`, which gives away the new directory `dir`. After an error, returns that to this
+/// process, which might otherwise be unable to remove it.
+pub(super) fn take_back_on_error(dir: &Path, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let dir = open_new(dir).map_err(Error::io("open", dir))?;
+    work().inspect_err(|_| drop(fchown(&dir, Some(geteuid().as_raw()), None)))
 }
 
 /// Opens what this process has created as `path`.

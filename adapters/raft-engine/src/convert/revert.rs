@@ -37,6 +37,7 @@ use super::{
     copy::Summary,
     error::SourceError,
     owner::{Caller, Owner},
+    rehearsal::{unless_disk_full, with_given_file},
     source, space,
 };
 use crate::{
@@ -104,6 +105,7 @@ pub fn revert(
     directories.remove_leftovers()?;
     let log = StoppedLog::open(dir, options)?;
     let owner = owner_of(&log)?;
+    unless_disk_full(with_given_file(dir, &owner, &mut || Ok(()), |_, _| Ok(())))?;
     let summary = match current_originals(&directories, &log)? {
         Some(summary) => {
             drop(log);
@@ -275,9 +277,9 @@ fn uninstall(directories: &Directories, owner: &Owner, step: Step<'_>) -> Result
     delete_reserve(dir, step)?;
     // A restored backup lacks the guard.
     directories.guard()?;
-    space::pad(dir, space::padding_len(directories)?)?;
+    owner.give(&space::pad(dir, space::padding_len(directories)?)?)?;
     replace_with_dir(dir, LOCK, step)?;
-    let log = owner.create_staging(directories, step)?;
+    let log = directories.create_staging(|dir, name| owner.create_dir(dir, name, step))?;
     // DURABILITY: nothing may start on a part of the log, and its files must not move into a
     // directory that a crash can undo. The record of a `spill-dir` must precede any change there.
     sync(&dir.join(STAGING))?;

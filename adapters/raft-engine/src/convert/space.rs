@@ -62,13 +62,13 @@ pub(super) fn install_len(directories: &Directories) -> Result<u64> {
     Ok(2 * padding_len(directories)?)
 }
 
-/// Creates a file in `dir` that only holds space.
-pub(super) fn pad(dir: &Path, len: u64) -> Result<()> {
+/// Creates a file in `dir` that only holds space. Returns its path.
+pub(super) fn pad(dir: &Path, len: u64) -> Result<PathBuf> {
     let path = dir.join(staged_name(PADDING));
     let fill = |mut file| io::copy(&mut io::Read::take(io::repeat(0), len), &mut file);
     fs::File::create_new(&path).and_then(fill).map_err(Error::io("write", &path))?;
     // DURABILITY: it must still hold the space after a power cut.
-    sync_file(&path)
+    sync_file(&path).map(|()| path)
 }
 
 /// The bytes that `files` take on the volume of `dir`.
