@@ -273,10 +273,6 @@ fn a_repair_is_refused_unless_all_safety_checks_pass() {
     for other in [5..=39, 4..=40, 5..=u64::MAX] {
         assert!(matches!(refused(&planned.digest, Some(other)), Refusal::OtherLoss { .. }));
     }
-    fs.set_capacity(Some(fs.used()));
-    let full = refused(&planned.digest, Some(5..=40));
-    assert!(matches!(full, Refusal::NoRoom { .. }), "{full}");
-    fs.set_capacity(None);
     let held = shared.lock().unwrap();
     let locked = apply(&shared, &repair_options, &accepting(&planned));
     assert!(matches!(locked, Err(RepairError::Log(Error::Locked { .. }))), "{locked:?}");

@@ -122,13 +122,6 @@ impl Log {
         Ok(())
     }
 
-    /// Writes a copy that a repair has confirmed, even if the entry has become readable again.
-    pub(crate) fn refill_confirmed(&mut self, entry: Entry) -> Result<Ticket> {
-        self.check_refill(&entry)?;
-        self.wal().prepare_refill(Wait::Yes)?;
-        self.put_large(&[Op::Refill(entry)])
-    }
-
     /// Rejects a refill whose payload is known to differ from the original entry's. Returns whether
     /// that entry is faulty.
     fn check_refill(&self, entry: &Entry) -> Result<bool> {

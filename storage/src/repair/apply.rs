@@ -29,7 +29,7 @@ use crate::{
     options::Options,
     repair::{
         Loss, Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
-        backup::{Destination, Linker, backup, check_free_space, quarantine_with_note},
+        backup::{Destination, Linker, backup, quarantine_with_note},
         build::SegmentWriter,
         copy::copy_groups,
         opened::open_once,
@@ -118,11 +118,7 @@ impl RepairRequest<'_> {
         let mut plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
         let lock = execute(&device, &self.repair_options, &plan, how)?;
-        let opened = plan.work.as_deref().map(|work| {
-            // The log must see the damage that the plan has seen, in order to record a refill.
-            let fs = if work.refills.is_empty() { fs } else { &device };
-            open_once(fs, work, self.repair_options.replica, options, lock)
-        });
+        let opened = plan.work.as_deref().map(|work| open_once(fs, work, options, lock));
         let opened = opened.transpose()?;
         // No later open repeats this report.
         plan.vows_doubtful |= opened.as_ref().is_some_and(RecoveryReport::vote_maybe_lost);
@@ -148,17 +144,13 @@ pub(crate) fn execute(
         let given = plan.digest.clone();
         return Err(Refusal::PlanChanged { given, now: "unknown".to_owned() }.into());
     }
-    make_room(&**fs, &found, plan.bytes)?;
+    remove_temporary_files(&**fs, &found);
     if let Some(to) = how.backup {
         // What is left to do if a run was interrupted after its rename. That run's backup stays.
         let is_remainder =
             work.write.is_none() || (repair_options.is_manual_edit() && plan.to_accept().is_none());
         match Destination::of(to, &found, work.local.log_id)? {
-            Destination::Resumable => {
-                backup(&**fs, to, &found, how.link)?;
-                // The backup may be on the same file system.
-                make_room(&**fs, &found, plan.bytes)?;
-            }
+            Destination::Resumable => backup(&**fs, to, &found, how.link)?,
             Destination::EarlierBackup if is_remainder => {}
             Destination::EarlierBackup | Destination::Taken => {
                 return Err(Refusal::PlaceTaken(to.root().display().to_string()).into());
@@ -183,13 +175,9 @@ pub(crate) fn execute(
     Ok(lock)
 }
 
-/// Refuses the repair unless `needed` bytes are free. If they are not, first deletes the temporary
-/// files, which include those of an interrupted repair. The caller must hold the directory lock.
-fn make_room(fs: &dyn Fs, found: &Inventory, needed: u64) -> Result<(), RepairError> {
-    match check_free_space(fs, needed) {
-        Err(RepairError::Refused(Refusal::NoRoom { .. })) => {}
-        other => return other,
-    }
+/// Frees the space of the temporary files, which include those of an interrupted repair. The caller
+/// must hold the directory lock.
+fn remove_temporary_files(fs: &dyn Fs, found: &Inventory) {
     for (dir, name, _) in found.temporary_files() {
         // DURABILITY: no directory sync. If the file reappears, the next open removes it.
         if let Err(error) = fs.unlink(dir, name)
@@ -198,7 +186,6 @@ fn make_room(fs: &dyn Fs, found: &Inventory, needed: u64) -> Result<(), RepairEr
             tracing::warn!(name, %error, "failed to delete a temporary file");
         }
     }
-    check_free_space(fs, needed)
 }
 
 /// Checks that the digest matches, that repair is possible and that any loss was accepted.

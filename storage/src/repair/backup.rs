@@ -7,7 +7,6 @@ use std::{collections::BTreeSet, io};
 
 use crate::{
     backup::{
-        LogFile,
         copy::{FileLocation, copy, exists, have_same_contents, path, write_atomically},
         copy_in_order, files_in_copy_order, mark_as_copy,
     },
@@ -20,9 +19,6 @@ use crate::{
     repair::{Refusal, RepairError},
     segment::file::SegmentFile,
 };
-
-/// The space that must stay free beside the bytes that a repair or its backup writes.
-pub(super) const FREE_SPACE_MARGIN: u64 = 4 << 20;
 
 /// Hard-links a file of the log into the backup. If the function returns an error, the file is
 /// copied instead.
@@ -94,29 +90,15 @@ pub(crate) fn backup(
     // Only now is it certain that `to` is not another node's log.
     mark_as_copy(to)?;
     let newest = inventory.segments.keys().next_back().map(|&id| segment_name(id));
-    copy_in_order(to, parts, |mut part| {
-        // Try to hard-link each file, and keep in `part` only the files that must be copied.
-        part.retain(|LogFile { dir, name, .. }| {
-            let link = link.filter(|_| newest.as_ref() != Some(name));
-            link.is_none_or(|link| link(*dir, name).is_err())
-        });
-        check_free_space(to, part.iter().map(|file| file.len).sum())?;
+    copy_in_order(to, parts, |part| {
         for file in part {
-            copy(file.at(from), file.at(to), None)?;
+            let link = link.filter(|_| newest.as_ref() != Some(&file.name));
+            if link.is_none_or(|link| link(file.dir, &file.name).is_err()) {
+                copy(file.at(from), file.at(to), None)?;
+            }
         }
         Ok(())
     })
-}
-
-/// Refuses the repair unless `needed` bytes plus a safety margin are free.
-pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairError> {
-    let free = fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))?;
-    let len = needed.saturating_add(FREE_SPACE_MARGIN);
-    if free < len && crate::directory::lacks_space(fs, len) {
-        let place = fs.root().display().to_string();
-        return Err(Refusal::NoRoom { place, needed: len, free }.into());
-    }
-    Ok(())
 }
 
 /// Preserves a file in `quarantine/` and writes `note` next to it. The caller must sync the

@@ -17,7 +17,7 @@
 
 mod staging;
 
-use std::{any::Any, fmt, io, path::Path, sync::Arc};
+use std::{any::Any, fmt, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
@@ -440,14 +440,7 @@ impl DamagedLog {
             return refuse("cannot repair from peers: entries would be lost");
         }
         let how = ApplyOptions { options, ..ApplyOptions::default() };
-        execute(&fs, &repair_options, &plan, &how).map_err(|error| match error {
-            // The caller retries after a shortage, but not after a refusal.
-            RepairError::Refused(refusal @ Refusal::NoRoom { .. }) => {
-                let source = io::Error::new(io::ErrorKind::StorageFull, refusal);
-                Error::Full { op: "repair", path: fs.root().to_path_buf(), source }.into()
-            }
-            other => other,
-        })?;
+        execute(&fs, &repair_options, &plan, &how)?;
         let opened = open_log(&disk, plan.work.as_deref(), &how.options)?;
         delete_staging_log(&*staging)?;
         Ok(opened)

@@ -24,7 +24,7 @@
 //! and re-encodes what it takes from the replica, which may have another mode and other keys. See
 //! [`RepairRequest::with_keys`].
 //!
-//! INVARIANT: planning takes no lock and writes nothing. The same files and space yield one plan.
+//! INVARIANT: planning takes no lock and writes nothing. The same files yield one plan.
 //!
 //! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
 //! intact. It is either fetched from a replica or dropped and reported. The exception is a group
@@ -59,9 +59,8 @@
 //!
 //! # Space
 //!
-//! The new segment holds at most 3 GiB. If it would take over half of the free space, and only
-//! faulty entries are lost, the repair refills them instead. A verification then reports harmless
-//! damage until their segment is reclaimed.
+//! The new segment holds at most 3 GiB. If the disk has no room for it or for the backup, the repair
+//! fails with `Full` before the rename, and can be repeated.
 //!
 //! A repair of groups sorts the entries in a temporary file. With little more free space than it
 //! requires, it reads the log repeatedly instead.
@@ -259,8 +258,8 @@ pub enum Step {
     RebuildGroup(u64),
     /// Drop the group with this internal number, because no record of its key survives.
     DropGroup(u32),
-    /// [Refill](crate::Log::refill) faulty entries from the replica, because the space for a new
-    /// segment is short. The fields are the key of their group, and their first and last index.
+    /// No longer planned.
+    #[doc(hidden)]
     Refill(Option<u64>, Index, Index),
 }
 
@@ -303,16 +302,7 @@ impl fmt::Display for Step {
             Self::Remove(name) => write!(f, "remove {name}"),
             Self::Open => f.write_str("open the log once, and close it"),
             Self::RebuildGroup(key) => write!(f, "rebuild the log of group {key}"),
-            Self::Refill(key, first, last) => {
-                match first == last {
-                    true => write!(f, "refill entry {first}")?,
-                    false => write!(f, "refill entries {first}..{last}")?,
-                }
-                if let Some(key) = key {
-                    write!(f, " of group {key}")?;
-                }
-                f.write_str(" from the replica")
-            }
+            Self::Refill(_, first, last) => write!(f, "refill entries {first}..{last}"),
             Self::DropGroup(number) => {
                 write!(f, "drop the group with internal number {number}, whose key is lost")
             }
@@ -343,7 +333,7 @@ pub struct GroupPlan {
     pub fate: GroupOutcome,
     /// The first index of its log and one past the last, as far as they are known.
     pub window: (Index, Index),
-    /// Whether the repair writes the group's log again, or [refills](Step::Refill) it.
+    /// Whether the repair writes the group's log again.
     pub rebuilt: bool,
     /// Why the group stays damaged, or `None` if it has no damage after the repair.
     pub obstacle: Option<Obstacle>,
@@ -460,8 +450,6 @@ pub struct Plan {
     /// The entries of [`Plan::trimmed`] are already lost, and no snapshot covers them.
     pub(crate) is_start_lost: bool,
     pub(crate) is_data_gone: bool,
-    /// [`Plan::hopeless`] reports only a lack of space.
-    pub(crate) lacks_space: bool,
     pub(crate) work: Option<Box<plan::RepairWork>>,
 }
 
@@ -549,7 +537,8 @@ pub enum Refusal {
     /// The requested operation is impossible, for the given reason.
     #[error("{0}")]
     Hopeless(String),
-    /// The disk has too little free space.
+    /// No longer returned: a repair fails with [`Error::Full`] instead.
+    #[doc(hidden)]
     #[error("not enough space in {place}: {needed} bytes are needed and {free} are free")]
     NoRoom {
         /// The directory that needs the space.

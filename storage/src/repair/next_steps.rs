@@ -6,9 +6,6 @@ impl Plan {
     /// Returns the operator's options, safest first. Empty if nothing is lost.
     #[must_use]
     pub fn next_steps(&self) -> Vec<&'static str> {
-        if self.lacks_space {
-            return vec!["free space or enlarge the volume, and plan again"];
-        }
         let mut ways = self.steps_for_groups();
         if self.is_trim_uncovered {
             ways.extend([

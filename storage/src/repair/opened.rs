@@ -25,42 +25,26 @@ use crate::{
     inspect::envelopes::options_for,
     log::{Log, groups::Groups},
     open::report::RecoveryReport,
-    options::{OnDamage, Options},
+    options::Options,
     repair::{
         RepairError, inherit_losses,
-        plan::{LogPlan, RepairWork, space::read_refills},
+        plan::{LogPlan, RepairWork},
     },
 };
 
-/// Opens the directory that `work` has produced, which runs normal recovery, writes its refills from
-/// `replica`, and closes it. Takes over the repair's `lock`, so that no other process opens the log
-/// before the comparison.
+/// Opens the directory that `work` has produced, which runs normal recovery, and closes it. Takes
+/// over the repair's `lock`, so that no other process opens the log before the comparison.
 ///
 /// # Errors
 /// `Diverged` if a log is not as planned; as [`Groups::open_on`].
 pub(super) fn open_once(
     fs: &Arc<dyn Fs>,
     work: &RepairWork,
-    replica: Option<&dyn Fs>,
     options: &Options,
     lock: Box<dyn Any + Send + Sync>,
 ) -> Result<RecoveryReport, RepairError> {
-    let mut options = offline_options(&work.local.codec.encoding(), options);
-    if !work.refills.is_empty() {
-        options = options.on_damage(OnDamage::Faulty);
-        // A longer pool could take the space that the plan has counted on.
-        options.open_arguments.keeps_rewrite_pool = true;
-    }
+    let options = offline_options(&work.local.codec.encoding(), options);
     let (groups, report) = Groups::open_locked(Arc::clone(fs), options.clone(), lock)?;
-    let mut logs = BTreeMap::new();
-    for &LogPlan { key, .. } in &work.refills {
-        logs.insert(key, key.map_or_else(|| groups.default_log(), |key| groups.get(key))?);
-    }
-    read_refills(&work.refills, replica.zip(work.replica.as_ref()), |key, entry| {
-        let log = logs.get_mut(&key).expect("a replica's group has the key of the local one");
-        log.refill_confirmed(entry).map(drop)
-    })?;
-    drop(logs);
     let mut differences = Vec::new();
     for planned in planned_logs(work) {
         let log = planned.key.map_or_else(|| groups.default_log(), |key| groups.get(key));

@@ -20,7 +20,6 @@ mod groups;
 mod log;
 mod older_base;
 mod segment;
-pub(super) mod space;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,8 +59,6 @@ pub(crate) struct RepairWork {
     pub(crate) replica: Option<Assessment>,
     /// The segment to write, or `None` if opening the log is enough to repair it.
     pub(crate) write: Option<SegmentSpec>,
-    /// The logs whose `sources` are refilled after the open, in place of a new segment.
-    pub(crate) refills: Vec<LogPlan>,
 }
 
 impl fmt::Debug for RepairWork {
@@ -103,14 +100,7 @@ impl RepairRequest<'_> {
     /// As [`plan()`]; `Group` if the group does not exist.
     pub fn plan(&self, fs: &dyn Fs) -> Result<Plan, RepairError> {
         let options = self.add_keys(&Options::new());
-        let mut plan = self.plan_with(&Uncached::new(fs), &options, PlanMode::default())?;
-        if plan.work.is_some() && plan.hopeless.is_none() {
-            // The digest omits this, because `apply` makes its own check.
-            let refusal = space::lack_of_space(fs, &list_files(fs)?, plan.bytes);
-            plan.lacks_space = refusal.is_some();
-            plan.hopeless = refusal.map(|refusal| refusal.to_string());
-        }
-        Ok(plan)
+        self.plan_with(&Uncached::new(fs), &options, PlanMode::default())
     }
 
     /// Uses only the keys and the compression setting of `options`, and not the request's keys.
@@ -269,24 +259,9 @@ impl Planner<'_> {
             }
             return Ok(if plan.is_empty() { None } else { Some(RepairWork::default()) });
         }
-        Ok(Some(self.plan_work(plan, logs, replica)?))
-    }
-
-    /// Plans how the new contents of `logs` get into the directory.
-    fn plan_work(
-        &self,
-        plan: &mut Plan,
-        logs: Vec<LogPlan>,
-        replica: Option<Assessment>,
-    ) -> Result<RepairWork> {
-        let refills = self.as_refills(&logs);
         let write = self.plan_segment(plan, logs);
-        if let Some(refills) = refills.filter(|_| self.is_short_of_space(plan)) {
-            plan.refill_instead(&refills, self.repair_options.replica.zip(replica.as_ref()))?;
-            return Ok(RepairWork { replica, refills, ..RepairWork::default() });
-        }
         self.plan_steps(plan, &write);
-        Ok(RepairWork { replica, write: Some(write), ..RepairWork::default() })
+        Ok(Some(RepairWork { replica, write: Some(write), ..RepairWork::default() }))
     }
 
     /// Describes each log as it will be if the repair does not rebuild it.
@@ -518,7 +493,6 @@ impl Plan {
             is_trim_uncovered: false,
             is_start_lost: false,
             is_data_gone: false,
-            lacks_space: false,
             work: None,
         })
     }
@@ -526,9 +500,7 @@ impl Plan {
     /// Returns whether the plan copies data from an encrypted replica into an unencrypted log.
     fn stores_decrypted_data(&self) -> bool {
         let is_encrypted = |store: &Assessment| store.codec.mode() == Mode::Encrypted;
-        let is_fetch = |step: &Step| {
-            matches!(step, Step::Fetch(..) | Step::Refill(..) | Step::FetchSnapshot(..))
-        };
+        let is_fetch = |step: &Step| matches!(step, Step::Fetch(..) | Step::FetchSnapshot(..));
         self.steps.iter().any(is_fetch)
             && self.work.as_ref().is_some_and(|work| {
                 !is_encrypted(&work.local) && work.replica.as_ref().is_some_and(is_encrypted)

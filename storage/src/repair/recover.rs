@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::{
     backup::{
-        copy::{FileLocation, copy, open},
+        copy::{FileLocation, copy},
         mark_as_copy,
     },
     directory,
@@ -21,7 +21,6 @@ use crate::{
     repair::{
         Plan, Refusal, RepairError, RepairOptions, RepairRequest,
         apply::{Rebuild, dir_of},
-        backup::check_free_space,
         opened::open_once,
         plan::PlanMode,
     },
@@ -44,7 +43,7 @@ pub struct Recovered {
 /// recovered one group at a time, through [`RepairOptions::for_group`].
 ///
 /// # Errors
-/// `Refused` if nothing can be salvaged, the target has too little space, or `to` is not empty;
+/// `Refused` if nothing can be salvaged, or `to` is not empty;
 /// `Key` if `options` lacks the master key of an encrypted log or replica; `Io`, `Full`.
 pub fn recover(
     from: &dyn Fs,
@@ -84,12 +83,6 @@ impl RepairRequest<'_> {
         }
         let snapshots = &write.logs[0].usable_snapshots;
         let quarantined: Vec<String> = plan.quarantined().cloned().collect();
-        let mut needed =
-            snapshots.iter().map(|file| file.file_len).fold(plan.bytes, u64::saturating_add);
-        for name in &quarantined {
-            needed = needed.saturating_add(open(FileLocation::new(from, dir_of(name), name))?.1);
-        }
-        check_free_space(&**to, needed)?;
         let damaged = quarantined.iter().map(|name| (name, Dir::Quarantine, name.clone()));
         let usable = snapshots
             .iter()
@@ -107,7 +100,7 @@ impl RepairRequest<'_> {
         }
         let rebuild = Rebuild { plan: &plan, work, from, replica: self.repair_options.replica, to };
         rebuild.run(write.clone(), options, options.segment_size)?;
-        open_once(to, work, None, options, lock)?;
+        open_once(to, work, options, lock)?;
         let report =
             verify_with_keys(&**to, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         Ok(Recovered { plan, report, quarantined })

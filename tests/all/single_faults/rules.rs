@@ -12,8 +12,7 @@ use std::{
 use hardlog::{
     Groups, Log, OnDamage,
     fs::{Dir, sim::SimFs},
-    inspect::Code,
-    repair::{ApplyOptions, RepairOptions, Step, retry_reads},
+    repair::{ApplyOptions, RepairError, RepairOptions, retry_reads},
 };
 
 use super::{
@@ -153,33 +152,25 @@ fn zeros_cost_no_more_than_garbage(trial: &Trial<'_>) -> Checked {
     Node::open(trial, &trial.damaged())?.ensure_kept(&node.readable(), "zeroing").map(drop)
 }
 
-/// If the logs open and lack only entries, a repair needs space for little more than those.
+/// A repair that runs out of space says so, and loses nothing that a later one would have kept.
 fn repair_with_little_space(trial: &Trial<'_>) -> Checked {
-    /// Just above the margin that every repair requires, even with the temporary files deleted.
-    const FREE: u64 = (4 << 20) + (24 << 10);
     if !trial.needs_repair || !trial.fault.name.ends_with(".wal") || trial.may_lose_votes() {
         return Ok(());
     }
+    let replica = Some(&trial.history.fs as _);
     let fs = trial.damaged();
     fs.names(Dir::Tmp).iter().for_each(|name| fs.remove_file(Dir::Tmp, name));
-    fs.set_capacity(Some(fs.used() + FREE));
-    let disk = retry_reads(Arc::new(fs.clone()));
-    let request = RepairOptions { replica: Some(&trial.history.fs), ..RepairOptions::default() };
-    let request = request.for_group(None).with_keys(trial.options.master_keys());
-    let plan = request.plan(&*disk)?;
-    let is_rewrite = |step: &Step| matches!(step, Step::Write(..) | Step::WriteGroups(..));
-    if plan.steps.iter().any(is_rewrite) || plan.groups.iter().any(|it| it.obstacle.is_some()) {
-        let is_refillable = plan.findings.iter().all(|finding| finding.code == Code::W202);
-        let is_refused = plan.hopeless.is_some();
-        ensure!(is_refused || plan.bytes <= 24 << 10, "a plan of {} bytes passes", plan.bytes);
-        ensure!(!is_refused || !is_refillable || trial.is_termless(), "payloads are not refilled");
-        return Ok(());
+    fs.set_capacity(Some(fs.used() + (24 << 10)));
+    if let Err(error) = trial.repair(&fs, replica) {
+        let is_full = match error.downcast_ref() {
+            Some(RepairError::Log(error)) => error.is_shortage(),
+            _ => error.downcast_ref().is_some_and(hardlog::Error::is_shortage),
+        };
+        ensure!(is_full, "the repair fails with {error}");
     }
-    if plan.hopeless.is_some() {
-        return Ok(());
-    }
-    let how = ApplyOptions { options: trial.options.clone(), ..ApplyOptions::default() };
-    request.apply(&disk, &how)?;
-    ensure!(verifies(&fs), "verify rejects the directory after {:?}", plan.steps);
-    trial.ensure_complete(&trial.served(&fs)?)
+    fs.set_capacity(None);
+    let ends = trial.repair(&fs, replica)?;
+    let expected = trial.repair(&trial.damaged(), replica)?;
+    ensure!(ends == expected, "the logs end at {ends:?} instead of {expected:?}");
+    Ok(())
 }

@@ -37,17 +37,7 @@ pub(super) fn steps(plan: &Plan, out: &mut Out) -> io::Result<()> {
     for (number, line) in (1..).zip(lines) {
         paragraph(&format!("  {number}. "), &line, out)?;
     }
-    if has_refills(plan) {
-        let note = "Space for a new segment is short, so the damaged bytes stay. `verify` reports \
-                    them as harmless until their segment is reclaimed.";
-        paragraph("  ", note, out)?;
-    }
     Ok(())
-}
-
-/// Returns whether `plan` refills entries in place of writing a segment.
-fn has_refills(plan: &Plan) -> bool {
-    matches!(plan.steps[..], [Step::Refill(..), ..])
 }
 
 fn describe_steps(steps: &[Step]) -> Vec<String> {
@@ -115,7 +105,6 @@ fn describe_group(plan: &Plan, group: &GroupPlan) -> (Option<&'static str>, Stri
     let work = match (group.rebuilt, group.trimmed) {
         (true, _) if drops_entries => "rebuilt without the entries above; ",
         (true, Some(_)) => "rebuilt, with a snapshot in place of the first entries; ",
-        (true, None) if has_refills(plan) => "refilled; ",
         (true, None) => "rebuilt; ",
         (false, _) => "",
     };

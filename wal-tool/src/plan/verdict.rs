@@ -21,7 +21,7 @@ pub(super) fn print(
     disk: &dyn Fs,
     out: &mut Out,
 ) -> io::Result<()> {
-    let (style, verdict) = match judge_on(disk, plan) {
+    let (style, verdict) = match judge(plan) {
         (Style::Good, text) if has_recorded_loss => {
             (Style::Bad, format!("{text}, but the log records a loss"))
         }
@@ -30,16 +30,6 @@ pub(super) fn print(
     let verdict = out.styled(style, &verdict);
     let sectors = describe_bad_sectors(disk).map_or_else(String::new, |text| format!("; {text}"));
     out.line(&format!("VERDICT  {verdict}{sectors}"))
-}
-
-/// A plan cannot tell a full volume from one that does not report its free space.
-fn judge_on(disk: &dyn Fs, plan: &Plan) -> (Style, String) {
-    match judge(plan) {
-        (Style::Good, _) if !plan.is_empty() && disk.free_space().is_ok_and(|free| free == 0) => {
-            (Style::Warn, "review first: the volume reports no free space".to_owned())
-        }
-        other => other,
-    }
 }
 
 /// Returns the gravest reason not to apply the plan unread, or says that there is none.
@@ -122,15 +112,12 @@ mod tests {
         log.close().unwrap();
         let replica = disk.kill_image();
         disk.make_unreadable(Dir::Root, &segment_name(1), 0x6000 / 512);
-        let full = disk.kill_image();
-        full.set_capacity(Some(full.used()));
         let disk = retry_reads(Arc::new(disk));
         assert_eq!(describe_bad_sectors(&*disk), None);
 
         let options = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
         let plan = plan(&*disk, &options).unwrap();
-        assert_eq!(judge_on(&*disk, &plan).1, "safe to apply");
-        assert_eq!(judge_on(&full, &plan).1, "review first: the volume reports no free space");
+        assert_eq!(judge(&plan).1, "safe to apply");
         let expected = format!("bad sector at 0x6000 of {}: replace the disk", segment_name(1));
         assert_eq!(describe_bad_sectors(&*disk), Some(expected));
     }

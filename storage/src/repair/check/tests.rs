@@ -81,8 +81,7 @@ fn no_other_process_can_open_the_log_before_it_is_compared_with_the_plan() {
     let lock = execute(&fs, &request, &plan, &ApplyOptions::default()).unwrap();
     let open = || Log::open_on(Arc::clone(&fs), options.clone());
     assert!(matches!(open(), Err(crate::Error::Locked { .. })));
-    crate::repair::opened::open_once(&fs, plan.work.as_ref().unwrap(), None, &options, lock)
-        .unwrap();
+    crate::repair::opened::open_once(&fs, plan.work.as_ref().unwrap(), &options, lock).unwrap();
     assert_eq!(open().unwrap().0.next_log_index(), 5);
 }
 

@@ -34,49 +34,23 @@ fn the_leftovers_of_a_killed_repair_do_not_take_the_space_of_the_next() {
 }
 
 #[test]
-fn a_plan_does_not_count_on_a_temporary_file_with_a_second_name() {
-    let fs = damaged();
-    fs.write_file(Dir::Tmp, &segment_name(2), &vec![1; 6 << 20]);
-    fs.link((Dir::Tmp, &segment_name(2)), (Dir::Quarantine, "second")).unwrap();
-    fs.set_capacity(Some(9 * MIB));
-    let planned = plan(&fs, &RepairOptions::default()).unwrap();
-    assert!(planned.lacks_space && !planned.is_data_gone());
-}
-
-/// The tool knows neither the application's segment size nor the length of its entries.
-#[test]
-fn refills_fit_although_the_repair_has_other_options_than_the_application() {
-    [64 << 20, 128 << 10].into_iter().for_each(refill_with_segment_size);
-}
-
-fn refill_with_segment_size(size: u64) {
-    let fs = SimFs::new(1);
-    let own = crate::Options::new().background(false).segment_size(2 << 20);
-    let groups = crate::Groups::create_on(Arc::new(fs.clone()), own.clone()).unwrap();
-    let mut log = groups.add(1).unwrap();
-    let name = crate::layout::segment_name(log.incarnation());
-    for _ in 0..140 {
-        log.append_commands(1, [vec![7; 100_000]]).unwrap();
+fn a_repair_on_a_full_disk_fails_or_succeeds_and_can_be_repeated() {
+    let mut failed_count = 0;
+    for free in (0..60).map(|pages| pages * 4096).chain([MIB]) {
+        let fs = damaged();
+        fs.set_capacity(Some(fs.used() + free));
+        let disk: Arc<dyn Fs> = Arc::new(fs.clone());
+        let accept = Some(11..=u64::MAX);
+        let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
+        if let Err(error) = apply(&disk, &RepairOptions::default(), &how) {
+            assert!(matches!(error, RepairError::Log(Error::Full { .. })), "{free}: {error}");
+            assert!(free < MIB, "{error}");
+            failed_count += 1;
+            fs.set_capacity(None);
+            losses::repair(&fs, RepairOptions::default().for_group(None));
+        }
+        fs.set_capacity(None);
+        assert_eq!(open(&fs, None).next_log_index(), 11, "{free}");
     }
-    drop(log);
-    groups.close().unwrap();
-    let replica = fs.kill_image();
-    let mut bytes = fs.read_file(Dir::Root, &name).unwrap();
-    bytes[50_000] ^= 1;
-    bytes[250_000] ^= 1;
-    fs.write_file(Dir::Root, &name, &bytes);
-    fs.set_capacity(Some(fs.used() + (5 << 20)));
-
-    let disk: Arc<dyn Fs> = Arc::new(fs);
-    let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
-    let options = crate::Options::new().segment_size(size);
-    let applied = request
-        .for_group(None)
-        .apply(&disk, &ApplyOptions { options, ..ApplyOptions::default() })
-        .unwrap();
-    let refill = |index| Step::Refill(Some(1), index, index);
-    assert_eq!(applied.plan.steps, [refill(1), refill(3), Step::Open]);
-    assert_eq!(refill(3).to_string(), "refill entry 3 of group 1 from the replica");
-    let groups = crate::Groups::open_on(disk, own).unwrap().0;
-    assert!(groups.get(1).unwrap().at(1).unwrap().payload == vec![7; 100_000]);
+    assert!(failed_count > 0);
 }

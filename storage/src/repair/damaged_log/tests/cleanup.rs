@@ -25,7 +25,7 @@ fn a_repair_without_room_fails_with_a_shortage_and_can_be_repeated() {
     while let Some(want) = damaged.missing() {
         damaged.stage(&fetch(&peer, want, COUNT)).unwrap();
     }
-    fs.set_capacity(Some(1 << 20));
+    fs.set_capacity(Some(fs.used()));
     let failed = damaged.repair(&[]).map(drop);
     assert!(matches!(&failed, Err(RepairError::Log(e)) if e.is_shortage()), "{failed:?}");
     fs.set_capacity(None);
