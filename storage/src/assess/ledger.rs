@@ -49,6 +49,10 @@ const EXACT_RANGES: usize = 2048;
 struct SuspectRange {
     low: Index,
     high: Index,
+    /// The log held these entries together before the gap. That is not certain of rewritten ones.
+    is_before_gap: bool,
+    /// The snapshot that was marked before the gap.
+    marked: Option<EntryId>,
 }
 
 /// The reconstructed state of a log and the status of each of its entries.
@@ -399,7 +403,8 @@ impl Ledger {
         self.add_indexed_gap();
         let low = self.state.first_uncommitted();
         let high = self.state.next;
-        self.suspects.push(SuspectRange { low, high });
+        let marked = self.state.mark.map(|mark| mark.id);
+        self.suspects.push(SuspectRange { low, high, is_before_gap: true, marked });
         self.prune_suspects();
     }
 
@@ -455,7 +460,7 @@ impl Ledger {
             return;
         }
         for at in 0..self.suspects.len() {
-            let SuspectRange { low, high } = self.suspects[at];
+            let SuspectRange { low, high, .. } = self.suspects[at];
             debug_assert!(low < high, "the suspect range {low}..{high} is empty");
             let newest = self.ranges.iter().rev().find_map(|range| {
                 let last = range.last.min(high - 1);

@@ -27,8 +27,9 @@
 //! INVARIANT: planning takes no lock and writes nothing. The same files yield one plan.
 //!
 //! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
-//! intact. It is either fetched from a replica or dropped and reported. The exception is a group
-//! whose vote is lost too, which keeps an earlier state of its log and reports `maybe_lost`.
+//! intact. It is either fetched from a replica or dropped and reported. The exceptions keep an
+//! earlier state of the log and report `maybe_lost`: a group whose vote is lost too, and a log
+//! without terms that is repaired without a replica.
 //!
 //! INVARIANT: a readable entry is dropped only if the caller accepts the exact range, or if it is
 //! uncommitted and the plan names it as replaced by the replica's. A group that is not selected may

@@ -11,7 +11,7 @@ use hardlog::{
 };
 
 use super::{
-    history::{Key, snapshot_contents},
+    history::{Key, Style, snapshot_contents},
     procedures::{Checked, Procedure, Trial, ensure, is_sampled},
 };
 
@@ -130,8 +130,10 @@ fn compare_contents(trial: &Trial<'_>, key: Key, log: &Log) -> Checked {
         log.snapshots().open(mark.id)?.read_to_end(&mut contents)?;
         ensure!(contents == snapshot_contents(mark.id.index), "{key:?} has a wrong snapshot");
     }
+    // A log without terms is cut back to what it was before the damage.
+    let is_cut_back = trial.may_lose_votes() || model.style == Style::Termless;
     for index in log.first_log_index()..next {
-        let may_be_earlier = trial.may_lose_votes() && index > log.hard_state().commit;
+        let may_be_earlier = is_cut_back && index > log.hard_state().commit;
         let is_right = log.at(index).ok() == model.entry(key, index);
         ensure!(is_right || may_be_earlier, "{key:?} serves the replaced entry {index}");
     }

@@ -114,7 +114,18 @@ impl<'a> Trial<'a> {
 
     /// Checks that `log` has no wrong data and reports its losses. Returns its value for [`Ends`].
     pub(super) fn judge(&self, key: Key, log: &Log) -> Checked<u64> {
+        self.judge_after(key, log, false)
+    }
+
+    /// `is_salvaged` says that `log` was repaired without a replica.
+    fn judge_after(&self, key: Key, log: &Log, is_salvaged: bool) -> Checked<u64> {
         let model = &self.history.models[&key];
+        // Without its newest segment, or without terms and a replica, a log can only return to an
+        // earlier state.
+        let is_cut_back = is_salvaged
+            && model.style == Style::Termless
+            && log.data_loss() >= Some(DataLoss::SyncedData);
+        let may_be_earlier = self.may_lose_votes() || is_cut_back;
         let hard_state = log.hard_state();
         let is_reported = |index| log.maybe_lost().is_some_and(|lost| lost <= index);
         let next = log.next_log_index();
@@ -122,9 +133,7 @@ impl<'a> Trial<'a> {
         for index in log.first_log_index()..next {
             let entry = log.at(index).ok();
             if entry.is_none() || entry != model.entry(key, index) {
-                // Without its newest segment, a log can only return to an earlier state.
-                let is_earlier =
-                    self.may_lose_votes() && index > hard_state.commit && is_reported(index);
+                let is_earlier = may_be_earlier && index > hard_state.commit && is_reported(index);
                 let is_harmless = entry.is_none() || is_earlier;
                 ensure!(is_harmless, "{key:?} serves the replaced entry {index}");
                 end = end.min(index);
@@ -166,6 +175,10 @@ impl<'a> Trial<'a> {
 
     /// Opens the directory, and judges the logs that are not corrupt.
     pub(super) fn served(&self, fs: &SimFs) -> Checked<Ends> {
+        self.served_after(fs, false)
+    }
+
+    fn served_after(&self, fs: &SimFs, is_salvaged: bool) -> Checked<Ends> {
         let mut ends = Ends::new();
         let Ok(groups) = self.open(fs) else { return Ok(ends) };
         for &key in self.history.models.keys() {
@@ -173,7 +186,7 @@ impl<'a> Trial<'a> {
                 if ends.is_empty() {
                     log.scrub_now();
                 }
-                ends.insert(key, self.judge(key, &log)?);
+                ends.insert(key, self.judge_after(key, &log, is_salvaged)?);
             }
         }
         groups.close()?;
@@ -244,7 +257,7 @@ impl<'a> Trial<'a> {
                 pending.extend(keys.filter(|&key| replica.is_some() || is_sampled(key)));
             }
         }
-        self.served(fs)
+        self.served_after(fs, replica.is_none())
     }
 }
 
@@ -490,7 +503,7 @@ fn recover(trial: &Trial<'_>) -> Checked {
     for &key in trial.history.models.keys().filter(|&&key| is_sampled(key)) {
         let to: Arc<dyn Fs> = Arc::new(SimFs::new(4));
         match RepairOptions::default().for_group(key).recover(&*from, &to, options) {
-            Ok(_) => drop(trial.judge(key, &Log::open_on(to, options.clone())?.0)?),
+            Ok(_) => drop(trial.judge_after(key, &Log::open_on(to, options.clone())?.0, true)?),
             Err(_) if trial.fault.dir == Dir::Snapshots || trial.may_lose_votes() => {}
             Err(error) => return Err(error.into()),
         }

@@ -1,11 +1,12 @@
 //! Recognizes the truncations and trims that a lost batch made, so that a repair does not ask a
-//! replica for entries that the log no longer held.
+//! replica for entries that the log no longer held, or returns to the log before that batch.
 
-use super::{EntryStatus, Ledger, accept::anchor};
+use super::{EntryRange, EntryStatus, Ledger, SuspectRange, accept::anchor};
 use crate::{
     assess::site::Site,
     batch::{BATCH_HEADER_LEN, change::Change, entry_len},
     entry::{EntryId, Index},
+    hard_state::data_loss::DataLoss,
     layout::SegmentId,
     snapshot::continuity::KnownId,
 };
@@ -27,6 +28,29 @@ impl Ledger {
         self.is_end_lost
             && anchor(self, id.index).is_none()
             && (last.term < id.term || self.id(id.index).is_some_and(is_replaced))
+    }
+
+    /// Makes the suspect entries without a term usable, as uncommitted entries of the log before
+    /// its first gap, and records that they may have been replaced. Nothing could confirm them.
+    /// Returns one past the last, where the log must end.
+    pub(crate) fn rewind_to_gap(&mut self) -> Option<Index> {
+        let from = self.first_unusable();
+        let end = |it: &SuspectRange| if it.is_before_gap { it.high } else { it.low };
+        let gap = self.suspects.iter().copied().min_by_key(end)?;
+        let last = self.parts(from..end(&gap)).take_while(EntryRange::is_intact).last()?.last;
+        // A later snapshot may be of the history that replaced them.
+        let follows =
+            |id: EntryId| id.index < from && (gap.marked == Some(id) || from > self.state.first);
+        if self.id(last)?.term > 0 || !self.state.mark.is_none_or(|mark| follows(mark.id)) {
+            return None;
+        }
+        self.suspects.iter_mut().for_each(|suspect| suspect.low = suspect.low.max(last + 1));
+        self.prune_suspects();
+        let state = &mut self.state;
+        state.hard_state.commit = state.hard_state.commit.min(from.saturating_sub(1));
+        state.maybe_lost = Some(state.maybe_lost.map_or(from, |older| older.min(from)));
+        state.record_loss(DataLoss::SyncedData);
+        Some(last + 1)
     }
 
     /// Records that a single log has lost batches of at most `len` bytes in all.

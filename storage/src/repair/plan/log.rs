@@ -230,10 +230,13 @@ impl LogPlanner<'_> {
             accept(&mut log.to_mut().ledger, &staged.log.ledger);
             staged_end = Some(staged.log.ledger.state.next);
         }
+        let is_alone = self.repair_options.replica.is_none() && self.peer_slots.is_none();
+        let rewound = is_alone.then(|| log.to_mut().ledger.rewind_to_gap()).flatten();
         let Ledger { state, is_end_lost, .. } = &log.ledger;
         let committed_end = if *is_end_lost { 0 } else { state.first_uncommitted() };
         let mut end = state.next.max(staged_end.unwrap_or(committed_end));
         let mut merged = self.with_log(&log).merge(end)?;
+        merged.end = rewound.unwrap_or(merged.end);
         let confirmed_suspect = merged.confirmed_suspect;
         if let Some(id) = confirmed_suspect {
             log.to_mut().ledger.confirm_through(id);

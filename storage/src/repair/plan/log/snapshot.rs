@@ -135,8 +135,10 @@ impl LogPlanner<'_> {
     pub(super) fn offer_local_snapshot(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
         let ours = self.ours.log;
         let is_better = |id: &EntryId| {
-            let LogState { first, next, mark, .. } = own.state;
-            let rebuilt_end = if own.lacks_base() { first } else { next };
+            let LogState { first, next, mark, maybe_lost, .. } = own.state;
+            // A snapshot is certain, unlike the entries of a log that was cut back to the same end.
+            let is_in_doubt = id.term == 0 && maybe_lost.is_some_and(|from| from < next);
+            let rebuilt_end = if own.lacks_base() { first } else { next - u64::from(is_in_doubt) };
             // The lost end may have replaced surviving entries with those of a later leader.
             let may_be_cut_off = self.is_cut_short() && id.term > ours.ledger.state.last_term();
             is_past_log(id.index, rebuilt_end, mark)
