@@ -143,8 +143,9 @@ pub struct RepairOptions<'a> {
     pub replica: Option<&'a dyn Fs>,
     /// Drop all entries after this index.
     pub keep_to: Option<Index>,
-    /// Drop all entries before this index. If the log has a snapshot mark, it must cover them.
-    /// Otherwise the caller must know that the application no longer needs them.
+    /// Drop all entries before this index. If the log has a snapshot mark, it must cover them,
+    /// unless the application has already trimmed past it. Otherwise the caller must know that the
+    /// application no longer needs them.
     pub keep_from: Option<Index>,
 }
 
@@ -410,6 +411,9 @@ pub struct Plan {
     /// [`RepairOptions::keep_from`], because the snapshot covers them and some are damaged, or
     /// because they may have been lost together with the record of the log's first index.
     pub trimmed: Option<Loss>,
+    /// The index to which [`RepairOptions::keep_from`] could trim the log, to drop the damage with
+    /// the entries before it instead of those after it.
+    pub usable_from: Option<Index>,
     /// The index from which the replica's entries replace uncommitted ones of a deposed leader.
     pub replaced_from: Option<Index>,
     /// The index from which entries may have been lost: either the tail is unproven, or nothing

@@ -87,8 +87,8 @@ pub(crate) struct PlanMode<'a> {
 ///
 /// # Errors
 /// `NotALog`; `Io`; `Key` if the log or the replica is encrypted, see [`RepairRequest::with_keys`].
-/// `Refused` if the replica conflicts with the log, or if a trim or truncation is invalid or is
-/// requested on a damaged log.
+/// `Refused` if the replica conflicts with the log, or if a trim or truncation is invalid. On a
+/// damaged log, only a trim past the first damage is valid.
 pub fn plan(fs: &dyn Fs, repair_options: &RepairOptions<'_>) -> Result<Plan, RepairError> {
     repair_options.for_group(None).plan(fs)
 }
@@ -227,6 +227,7 @@ impl Planner<'_> {
             let rebuilt = planner.plan_selected()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
+            plan.usable_from = rebuilt.loss.and_then(|_| planner.first_after_damage());
             plan.replaced_from = rebuilt.replaced_from;
             let is_uncovered = rebuilt.trims_uncovered();
             plan.is_trim_uncovered = is_uncovered && self.repair_options.keep_from.is_some();
@@ -311,7 +312,9 @@ impl Planner<'_> {
                  in place",
             );
         }
-        if self.repair_options.is_manual_edit() && self.diagnosis.is_damaged {
+        let RepairOptions { keep_from, keep_to, .. } = self.repair_options;
+        let trims_damage = keep_to.is_none() && keep_from > Some(log.ledger.first_unusable());
+        if self.repair_options.is_manual_edit() && self.diagnosis.is_damaged && !trims_damage {
             return refuse("the log is damaged: repair it first, then trim or truncate it");
         }
         // The new segment no longer shows the gap, so no later repair would restore those groups.
@@ -476,6 +479,7 @@ impl Plan {
             commit: 0,
             loss: None,
             trimmed: None,
+            usable_from: None,
             replaced_from: None,
             unproven: None,
             maybe_lost: None,

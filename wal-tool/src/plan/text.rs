@@ -66,6 +66,15 @@ pub(super) fn print(
     }
     losses(plan, out)?;
     print_options(plan, out)?;
+    if let Some(first) = plan.usable_from {
+        let text = format!(
+            "if the application has applied the entries before {first}, and stores that state \
+             outside the log, keep the later ones instead:"
+        );
+        paragraph("  ", &text, out)?;
+        let trim = next::command("trim", dir, GroupSelector { key: plan.group });
+        out.line(&format!("       {trim} --before {first}"))?;
+    }
     if plan.hopeless.is_none() {
         let mut next = vec![
             command.line.clone(),

@@ -19,7 +19,7 @@ use crate::{
 /// The damage in a directory, and what it means for the selected log.
 #[derive(Default)]
 pub(super) struct Diagnosis {
-    /// The selected log may have lost data, so it must not be trimmed or truncated.
+    /// The selected log may have lost data, so only a trim past the damage may edit it.
     pub(super) is_damaged: bool,
     /// The selected log must be written again.
     pub(super) needs_rebuild: bool,

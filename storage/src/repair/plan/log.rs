@@ -5,6 +5,7 @@ mod estimate;
 mod fallback;
 mod snapshot;
 mod strategies;
+mod trim;
 mod without_snapshot;
 
 use std::borrow::Cow;
@@ -153,7 +154,7 @@ impl LogPlanner<'_> {
     /// # Errors
     /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
     pub(super) fn plan_selected(&self) -> Result<LogPlan, RepairError> {
-        let mut plan = match self.plan_with_trim() {
+        let mut plan = match self.plan_requested() {
             Ok(own) => self.improve(Scope::Selected, own)?,
             refused => self.resolve(Scope::Selected, refused)?,
         };
@@ -389,13 +390,13 @@ impl LogPlanner<'_> {
         let ledger = &self.ours.log.ledger;
         let first_unusable = ledger.first_unusable();
         let next = self.next_index(&merged)?;
-        let first = self.first_index(next)?;
+        let first = ledger.state.first;
         let number = log.number;
         let key = log.key;
         let replica_number = self.theirs.map(|theirs| theirs.log.number);
         let mut plan =
             LogPlan { number, new_number: number, key, replica_number, ..LogPlan::default() };
-        plan.trims_without_snapshot = log.trims_past_snapshots() && !self.report.is_raft_node();
+        plan.trims_without_snapshot = self.trims_without_snapshot();
         // A replica makes up for a lost end only if it has all the entries known to be committed,
         // has not trimmed the next one, and was copied to its end.
         let continues = self.theirs.is_some_and(|theirs| {
@@ -409,9 +410,6 @@ impl LogPlanner<'_> {
             let last = if ledger.is_end_lost { None } else { Some(end - 1) };
             plan.loss = Some(self.loss(next, last));
         }
-        if first > ledger.state.first {
-            plan.trimmed = Some(self.loss(ledger.state.first, Some(first - 1)));
-        }
         plan.differing_entries = merged.differing_entries;
         plan.unproven = log.unproven.into_iter().chain(merged.unproven).min();
         let intact =
@@ -419,7 +417,7 @@ impl LogPlanner<'_> {
         let sources = intact.into_iter().chain(merged.sources).filter(|source| source.first < next);
         let sources = sources.map(|source| Source { last: source.last.min(next - 1), ..source });
         plan.sources = sources.filter(|source| source.first <= source.last).collect();
-        plan.state = LogState { first, next, ..ledger.state.clone() };
+        plan.state = LogState { next, ..ledger.state.clone() };
         self.update_state(&mut plan, merged.confirmed)?;
         if merged.unproven.is_some() {
             // Synced batches are destroyed, and nothing shows that the replica has their entries.
@@ -445,21 +443,6 @@ impl LogPlanner<'_> {
             return Err(not_in_log(to, first, next));
         }
         Ok(usable_end.min(to + 1))
-    }
-
-    /// Returns the first index to keep in a log that ends before `next`.
-    fn first_index(&self, next: Index) -> Result<Index, Refusal> {
-        let LogState { first, mark, .. } = self.ours.log.ledger.state;
-        let Some(from) = self.repair_options.keep_from else { return Ok(first) };
-        if from < first || from > next {
-            return Err(not_in_log(from, first, next));
-        }
-        match mark.filter(|mark| leaves_gap(mark.id, from)).map(|mark| mark.id.index) {
-            Some(last) => Err(Refusal::Hopeless(format!(
-                "the newest snapshot ends with entry {last}: later entries are still needed"
-            ))),
-            None => Ok(from),
-        }
     }
 
     /// Describes the loss of the entries `first..=last`. `None` stands for an unknown end.
@@ -490,9 +473,6 @@ impl LogPlanner<'_> {
         let log_id = self.ours.log_id();
         let ours = self.ours.log;
         let state = &mut plan.state;
-        if plan.trimmed.is_some() {
-            state.prev = ours.ledger.id(state.first - 1);
-        }
         let hs = &mut state.hard_state;
         hs.commit = hs.commit.min(state.next.saturating_sub(1));
         let last_source = plan.sources.last().and_then(|source| self.log_of(source));
