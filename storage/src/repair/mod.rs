@@ -104,7 +104,7 @@ use crate::{
     envelope::MasterKey,
     error::Error,
     fs::{Fs, LockState, reread::Reread},
-    inspect::{Finding, Outcome, ReadFailure},
+    inspect::{Finding, Outcome, ReadFailure, Summary},
     layout::SegmentId,
     options::Options,
 };
@@ -154,7 +154,13 @@ impl<'a> RepairOptions<'a> {
     /// With `None`, the request is the same as for [`plan()`], [`apply()`] and [`recover()`].
     #[must_use]
     pub const fn for_group(&self, key: Option<u64>) -> RepairRequest<'a> {
-        RepairRequest { repair_options: *self, group: key, keys: &[], allows_plaintext: true }
+        RepairRequest {
+            repair_options: *self,
+            group: key,
+            keys: &[],
+            allows_plaintext: true,
+            may_cut: |_| false,
+        }
     }
 
     const fn is_manual_edit(&self) -> bool {
@@ -169,6 +175,7 @@ pub struct RepairRequest<'a> {
     group: Option<u64>,
     keys: &'a [MasterKey],
     allows_plaintext: bool,
+    may_cut: fn(&Summary) -> bool,
 }
 
 impl<'a> RepairRequest<'a> {
@@ -184,6 +191,13 @@ impl<'a> RepairRequest<'a> {
     #[must_use]
     pub const fn allow_plaintext(self, allows_plaintext: bool) -> Self {
         Self { allows_plaintext, ..self }
+    }
+
+    /// Lets a request without a replica or a group cut each damaged group whose log `may_cut` accepts.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn cut_groups(self, may_cut: fn(&Summary) -> bool) -> Self {
+        Self { may_cut, ..self }
     }
 
     /// Returns `options` with the keys of this request added.
@@ -339,6 +353,8 @@ pub struct GroupPlan {
     pub rebuilt: bool,
     /// Why the group stays damaged, or `None` if it has no damage after the repair.
     pub obstacle: Option<Obstacle>,
+    /// The entries at its end that are dropped. For the selected group, see [`Plan::loss`].
+    pub loss: Option<Loss>,
     /// The entries at its start that a snapshot replaces, because some of them are lost.
     pub trimmed: Option<Loss>,
     /// The loss that its log records after the repair.
@@ -476,7 +492,7 @@ impl Plan {
     ///
     /// If the plan drops entries at both ends, the range extends from the first entry of
     /// [`Plan::trimmed`] to the last of [`Plan::loss`]. Its counts omit the entries that are kept.
-    /// If the plan [drops a group](Step::DropGroup), the range is `0..`.
+    /// If the plan [drops a group](Step::DropGroup) or [cuts one](GroupPlan::loss), the range is `0..`.
     #[must_use]
     pub fn to_accept(&self) -> Option<&Loss> {
         self.dropped.as_ref()

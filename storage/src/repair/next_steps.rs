@@ -15,7 +15,8 @@ impl Plan {
                  and stores that state durably outside the log",
             ]);
         }
-        let loses_entries = self.loss.is_some() || self.is_start_lost;
+        let loses_end = self.loss.is_some() || self.cuts_groups();
+        let loses_entries = loses_end || self.is_start_lost;
         if !loses_entries && self.hopeless.is_none() && !self.vows_doubtful {
             return ways;
         }
@@ -24,10 +25,16 @@ impl Plan {
                 "try another replica: this one has trimmed or never received the lost entries, or \
                  its copies cannot be shown to match",
             );
-        } else if self.loss.is_some() || self.hopeless.is_some() && self.log_id.is_some() {
+        } else if loses_end || self.hopeless.is_some() && self.log_id.is_some() {
             ways.push(
                 "copy the lost data from a healthy replica: --from-replica DIR; entries are \
                  checked by index, term and checksum",
+            );
+        }
+        if self.cuts_groups() {
+            ways.push(
+                "repair the groups one at a time with --group KEY, whose plan says whether a trim \
+                 can keep the entries after the damage",
             );
         }
         ways.push(

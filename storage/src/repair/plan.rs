@@ -12,8 +12,8 @@
 //! INVARIANT: only the selected log can lose an entry or be opened with a possibly lost vote,
 //! because the plan reports both for that log alone. Any other group is either restored from the
 //! replica without such a loss or left as it is. Entries that its snapshot covers, or that can no
-//! longer be committed, are not lost. The exception is a group whose key is lost: the plan drops it
-//! with a step of its own, which the caller must accept.
+//! longer be committed, are not lost. The exceptions are a group whose key is lost, and the groups
+//! that the request is willing to cut. The caller must accept the entries that those lose.
 
 mod diagnosis;
 mod groups;
@@ -38,8 +38,8 @@ use crate::{
     fs::{Fs, Uncached},
     hard_state::data_loss::DataLoss,
     inspect::{
-        Code, Finding, Inventory, ReadFailure, Severity, Verified, VerifyOptions, VerifyReport,
-        list_files, verify_for_reading,
+        Code, Finding, Inventory, ReadFailure, Severity, Summary, Verified, VerifyOptions,
+        VerifyReport, list_files, verify_for_reading,
     },
     layout::{SegmentId, index_name, segment_name},
     options::Options,
@@ -134,6 +134,7 @@ impl RepairRequest<'_> {
                 let diagnosis = Diagnosis::of(selected, report);
                 let planner = Planner {
                     repair_options,
+                    may_cut: self.may_cut,
                     options,
                     mode,
                     report,
@@ -159,8 +160,9 @@ impl RepairRequest<'_> {
         // The replica may show that the log had entries.
         plan.is_unused_default_log &= plan.after == plan.before && plan.loss.is_none();
         plan.vows_doubtful |= is_truncated || plan.data_loss == Some(DataLoss::Vote);
-        // The entries of dropped groups are unknown, so the loss extends to both ends.
-        let groups = (plan.dropped_group_count() > 0).then_some(Loss::WHOLE_GROUPS);
+        // No single range describes the entries of other groups, so the loss extends to both ends.
+        let affects_groups = plan.dropped_group_count() > 0 || plan.cuts_groups();
+        let groups = affects_groups.then_some(Loss::WHOLE_GROUPS);
         let losses = [groups, plan.trimmed, plan.loss, groups];
         plan.dropped = losses.into_iter().flatten().reduce(Loss::through);
         plan.compute_digest(inventory);
@@ -180,6 +182,7 @@ fn untrim_selected(store: &mut Assessment, key: Option<u64>, report: &VerifyRepo
 /// The inputs from which a [`Plan`] is made.
 struct Planner<'a> {
     repair_options: RepairOptions<'a>,
+    may_cut: fn(&Summary) -> bool,
     options: &'a Options,
     mode: PlanMode<'a>,
     report: &'a VerifyReport,
@@ -250,8 +253,9 @@ impl Planner<'_> {
             plan.record_group(log.key, Ok(&rebuilt));
             logs.push(rebuilt);
         }
-        if is_whole_store && let Some((fs, replica)) = source {
-            logs.extend(self.restore_groups(plan, fs, replica)?);
+        // A directory that does not open is first made to open, which cuts no group.
+        if restores_others && (source.is_some() || !diagnosis.needs_segment) {
+            logs.extend(self.restore_groups(plan, source)?);
         }
         if logs.is_empty() && !diagnosis.needs_segment {
             if diagnosis.needs_open {
@@ -399,6 +403,7 @@ impl Planner<'_> {
         let orphans = files.filter(|name| keyless.contains(&name.group));
         let orphans: Vec<_> = orphans.map(|name| name.file_name()).collect();
         let drops_data = plan.loss.is_some()
+            || plan.cuts_groups()
             || !keyless.is_empty()
             || plan.groups.iter().any(|g| g.fate == GroupOutcome::Corrupt);
         let by_file = findings_by_file(&self.report.findings);

@@ -108,6 +108,7 @@ fn group(group: &GroupPlan) -> Value {
         "window": window(group.window),
         "rebuilt": group.rebuilt,
         "obstacle": group.obstacle.map(|obstacle| obstacle.to_string()),
+        "loss": group.loss.as_ref().map(loss),
         "trimmed": group.trimmed.as_ref().map(loss),
         "data_loss": group.data_loss.map(json::loss_name),
         "slots_doubtful": group.slots_doubtful,

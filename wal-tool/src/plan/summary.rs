@@ -102,6 +102,11 @@ fn describe_group(plan: &Plan, group: &GroupPlan) -> (Option<&'static str>, Stri
              maybe_lost until the loss is acknowledged",
         ),
     };
+    if group.loss.is_some() {
+        let slots = if group.slots_doubtful { format!("{SLOTS_WARNING}; ") } else { String::new() };
+        let work = "the entries from the damage on are dropped (--json lists them)";
+        return (Some("LOST"), format!("{work}; {slots}{loss}"));
+    }
     let work = match (group.rebuilt, group.trimmed) {
         (true, _) if drops_entries => "rebuilt without the entries above; ",
         (true, Some(_)) => "rebuilt, with a snapshot in place of the first entries; ",
@@ -125,7 +130,8 @@ pub(super) fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
         let GroupPlan { obstacle, rebuilt, fate, trimmed, data_loss, .. } = *group;
         let loss = data_loss.filter(|loss| obstacle.is_none() && *loss > DataLoss::UnprovenTail);
         let is_replaced = group.replaced_from.is_some();
-        let work = (drops_entries(plan, group), rebuilt, trimmed.is_some(), is_replaced);
+        let drops = (drops_entries(plan, group), group.loss.is_some());
+        let work = (drops, rebuilt, trimmed.is_some(), is_replaced);
         outcomes.entry((obstacle, loss, group.slots_doubtful, work, fate)).or_default().push(group);
     }
     for same_outcome in outcomes.values().rev() {

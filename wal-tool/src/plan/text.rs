@@ -82,7 +82,8 @@ pub(super) fn print(
             format!("--plan-digest {}", plan.digest),
         ];
         next.extend(plan.to_accept().map(|loss| format!("--accept-loss {}", loss.range())));
-        let accepting = if plan.loss.is_some() { " and accept its loss" } else { "" };
+        let loses = plan.loss.is_some() || plan.groups.iter().any(|group| group.loss.is_some());
+        let accepting = if loses { " and accept its loss" } else { "" };
         out.line(&format!("  nothing was changed; to apply this plan{accepting}, run:"))?;
         for line in next::broken(&next, COLUMNS - 4) {
             out.line(&format!("    {line}"))?;

@@ -9,9 +9,12 @@ use hardlog::{
     DataLoss,
     backup::location,
     fs::LockState,
-    inspect::{Advice, Code, Finding, OnlyCopyStep, Outcome, Severity, Summary, VerifyReport},
+    inspect::{
+        Advice, Code, Condition, Finding, OnlyCopyStep, Outcome, Severity, Summary, VerifyReport,
+    },
     layout::RAFT_ENGINE_MARKER,
 };
+use hardlog_adapter_core::key_values::OWNER_SLOT;
 
 use crate::{
     base::{
@@ -203,12 +206,40 @@ fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::
             "acknowledge the loss to use what is left",
             next::with_key("acknowledge-loss", dir, GroupSelector::default()),
         ),
-        Some(OnlyCopyStep::Repair(key)) => {
-            ("this shows what can be saved", next::with_key("repair", dir, GroupSelector { key }))
-        }
+        Some(OnlyCopyStep::Repair(key)) => step_for_damage(report, key, dir),
     };
     out.paragraph("  ", &format!("If this is the only copy, {text}:"))?;
     out.line(&format!("    {command}"))
+}
+
+/// Returns the purpose and the command of the step for a damaged only copy. `first` is the first log
+/// that needs a repair.
+fn step_for_damage(
+    report: &VerifyReport,
+    first: Option<u64>,
+    dir: &Path,
+) -> (&'static str, String) {
+    let damaged = report.added().filter(|it| first.is_some() && it.condition != Condition::Whole);
+    let (companions, others): (Vec<_>, Vec<_>) = damaged.partition(|it| is_companion(&it.log));
+    let key = match others[..] {
+        [] if companions.is_empty() => first,
+        [] => {
+            let purpose = "do not repair it: the damaged key-values may be obsolete, and this \
+                           shows whether the node can start";
+            let key = if report.key_id.is_some() { " --key-file KEY-FILE" } else { "" };
+            return (purpose, format!("hardlog-resolve {}{key}", next::shell_quote(dir)));
+        }
+        // Without the key, it may be a companion.
+        [only] if !(report.unauthenticated && has_regions(dir)) => only.key,
+        _ => None,
+    };
+    ("this shows what can be saved", next::with_key("repair", dir, GroupSelector { key }))
+}
+
+/// Returns whether `log` holds the key-values of a region of hardlog-raft-engine. Cutting it costs
+/// the region, whereas the adapter skips damaged values that are obsolete. Only it can judge them.
+pub(crate) fn is_companion(log: &Summary) -> bool {
+    log.slot(OWNER_SLOT).is_some_and(|owner| !owner.is_empty())
 }
 
 /// Prints [`Advice::Repair`] after a repair whose replica could not restore some groups.

@@ -130,6 +130,7 @@ impl DamagedGroups {
             window,
             rebuilt: false,
             obstacle,
+            loss: None,
             trimmed: None,
             data_loss,
             slots_doubtful: log.may_be_in_gap,

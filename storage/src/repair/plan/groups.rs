@@ -1,8 +1,9 @@
 //! Restores the damaged groups that a request does not select.
 //!
-//! The caller accepts no loss for such a group, so it is rebuilt only if it keeps its vote and
-//! every entry that no snapshot covers and that can still be committed. The time for one group does
-//! not depend on their number.
+//! With a replica, such a group is rebuilt only if it keeps its vote and every entry that no
+//! snapshot covers and that can still be committed. Without one, the groups that the request is
+//! willing to cut are planned as if each were selected. The time for one group does not depend on
+//! their number.
 
 use std::collections::BTreeMap;
 
@@ -19,23 +20,26 @@ use crate::{
 };
 
 impl Planner<'_> {
-    /// Plans each damaged added group that the replica `fs` can restore, and records for each other
-    /// damaged group why it cannot be restored. An *added* group is any group but the default log.
+    /// Plans each damaged added group that can be restored or cut, and records for each other
+    /// damaged group why it stays as it is. An *added* group is any group but the default log.
     pub(super) fn restore_groups(
         &self,
         plan: &mut Plan,
-        fs: &dyn Fs,
-        replica: &Assessment,
+        replica: Option<(&dyn Fs, &Assessment)>,
     ) -> Result<Vec<LogPlan>, RepairError> {
         let store = self.selected.store;
         let damaged = &self.diagnosis.groups;
-        let by_key: BTreeMap<_, _> = replica.logs.values().map(|log| (log.key, log)).collect();
+        let theirs = replica.iter().flat_map(|&(fs, store)| {
+            store.logs.values().map(move |log| (log.key, LogSource::new(fs, store, log)))
+        });
+        let by_key: BTreeMap<_, _> = theirs.collect();
+        let wanted = self.report.added().filter(|it| replica.is_some() || (self.may_cut)(&it.log));
+        let logs = wanted.filter_map(|group| store.logs.get(&group.number));
         let mut restored = Vec::new();
         let mut pairs = Vec::new();
         let mut count = 0_u64;
-        for log in store.logs.values().filter(|log| log.number != 0 && damaged.contains(log)) {
-            let theirs = by_key.get(&log.key).map(|&log| LogSource::new(fs, replica, log));
-            let pair = (LogSource { log, ..self.selected }, theirs);
+        for log in logs.filter(|log| damaged.contains(log)) {
+            let pair = (LogSource { log, ..self.selected }, by_key.get(&log.key).copied());
             count = count.saturating_add(fingerprints::count(pair));
             if count > FINGERPRINTS_MAX {
                 restored.extend(self.restore_together(plan, &std::mem::take(&mut pairs))?);
@@ -57,7 +61,7 @@ impl Planner<'_> {
         let mut planned = Vec::new();
         for (&pair, fingerprints) in pairs.iter().zip(&fingerprints) {
             let planner = self.log_planner(pair, fingerprints);
-            match plan_without_loss(&planner)? {
+            match plan_group(&planner)? {
                 Ok(rebuilt) => planned.push((planner, rebuilt)),
                 Err(obstacle) => plan.record_group(planner.ours.log.key, Err(obstacle)),
             }
@@ -79,8 +83,13 @@ impl Planner<'_> {
 }
 
 /// Returns the plan for one group, or the reason why it must stay as it is.
-fn plan_without_loss(planner: &LogPlanner<'_>) -> Result<Result<LogPlan, Obstacle>, RepairError> {
+fn plan_group(planner: &LogPlanner<'_>) -> Result<Result<LogPlan, Obstacle>, RepairError> {
     let log = planner.ours.log;
+    if planner.repair_options.replica.is_none() {
+        // Only the plan of a selected group can explain a lost start.
+        let cut = planner.plan_selected()?;
+        return Ok(if cut.lacks_base() { Err(Obstacle::NotRequested) } else { Ok(cut) });
+    }
     let rebuilt = match planner.plan_unselected() {
         Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
             return Ok(Err(Obstacle::ReplicaConflicts(index)));
@@ -108,19 +117,25 @@ fn plan_without_loss(planner: &LogPlanner<'_>) -> Result<Result<LogPlan, Obstacl
 }
 
 impl Plan {
+    /// Returns whether a group that is not selected loses entries.
+    pub(in crate::repair) fn cuts_groups(&self) -> bool {
+        self.groups.iter().any(|group| group.loss.is_some())
+    }
+
     /// Records that an added group is rebuilt, or why it is not.
     pub(super) fn record_group(&mut self, key: Option<u64>, result: Result<&LogPlan, Obstacle>) {
         let at = self.groups.binary_search_by_key(&key, |group| Some(group.key));
         let Some(group) = at.ok().map(|at| &mut self.groups[at]) else { return };
         group.rebuilt = result.is_ok();
         group.obstacle = result.err();
-        if let Ok(LogPlan { state, trimmed, slots_doubtful, replaced_from, .. }) = result {
+        if let Ok(LogPlan { state, loss, trimmed, slots_doubtful, replaced_from, .. }) = result {
             group.fate = if state.maybe_lost.is_some() {
                 GroupOutcome::Doubtful
             } else {
                 GroupOutcome::Kept
             };
             group.window = (state.first, state.next);
+            group.loss = loss.filter(|_| key != self.group);
             group.trimmed = *trimmed;
             group.data_loss = state.data_loss();
             group.slots_doubtful = *slots_doubtful;

@@ -49,6 +49,8 @@ pub(super) fn parts() -> Vec<Definition> {
                 ("rebuilt", super::boolean()),
                 // Why the group is still damaged after the repair, if it is.
                 ("obstacle", or_null(text())),
+                // The entries at its end that are dropped, unless it is the selected group.
+                ("loss", or_null(part("loss"))),
                 // The entries at its start that a snapshot replaces.
                 ("trimmed", or_null(part("loss"))),
                 ("data_loss", or_null(super::data_loss())),
