@@ -26,7 +26,7 @@ use crate::{
     segment::{header::BATCHES_OFFSET, segment_path},
     snapshot::{
         SnapshotReader,
-        continuity::{Continuation, leaves_gap},
+        continuity::{Continuation, Tags, leaves_gap},
     },
 };
 
@@ -74,6 +74,7 @@ pub(crate) fn extend(
             log.confirm_latest_leader();
         }
         log.drop_invalid_slots(&store.codec, store.log_id, newest.id)?;
+        log.expect_entry_zero();
         log.apply_committed_slot(&store.codec, store.log_id);
     }
     store.adopt_snapshot(fs, names)?;
@@ -225,6 +226,16 @@ impl AssessedLog {
             let slot = state.slots.get(&key)?;
             Some((slot.class, slot.decode(codec, log_id, key).ok()?))
         })
+    }
+
+    /// Marks entry 0 as missing if the openraft adapter's reset of a new log to that index is lost.
+    /// A purge of the entry would have recorded its id.
+    fn expect_entry_zero(&mut self) {
+        let ledger = &mut self.ledger;
+        let is_unexplained = ledger.state.first == 1 && ledger.state.prev.is_none();
+        if is_unexplained && ledger.was_empty_at_gap && ledger.tags() == Tags::Leaders {
+            ledger.lower_start_to(0);
+        }
     }
 
     /// Uses the openraft adapter's committed id in place of the commit index that its log lacks. The
