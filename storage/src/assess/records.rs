@@ -11,7 +11,6 @@ mod losses;
 use std::{collections::BTreeMap, ops::ControlFlow};
 
 use self::bad_slots::BadSlots;
-pub(super) use self::losses::cut_short;
 pub(crate) use self::losses::losses_in;
 use super::{
     chain::{Link, Writers},

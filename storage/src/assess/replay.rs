@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     AssessedLog, AssessedSegment, Assessment, Depth, IndexUse, Request,
-    chain::Writers,
     contents::GroupContents,
     defect::Defect,
     discover::{Chain, NewestSegment},
@@ -23,7 +22,7 @@ use super::{
     group::{GapSite, HiddenHardState},
     indexed_gaps::check_rows,
     prefetch::{Prefetcher, with_prefetch},
-    records::{DEFECTS_MAX, SegmentScan, cut_short},
+    records::{DEFECTS_MAX, SegmentScan},
     site::Site,
     standing::Start,
 };
@@ -145,7 +144,10 @@ impl<'a> SegmentReplay<'a> {
         let Request { fs, depth, .. } = self.request;
         let segment = self.segment.clone();
         let is_quick = depth == Depth::Quick;
+        // Only a scan shows which groups have lost batches with the end of the file.
+        let is_cut = segment.sealed_len.is_some_and(|sealed_len| segment.len < sealed_len);
         if is_quick
+            && !is_cut
             && segment.index == IndexUse::Trusted
             && let Some(index) = self.read_index()
         {
@@ -173,7 +175,7 @@ impl<'a> SegmentReplay<'a> {
 
     /// Replays a sealed segment from its index file.
     fn apply_index(mut self, index: &IndexFile) -> Predecessors {
-        let Request { fs, is_summary, .. } = self.request;
+        let is_summary = self.request.is_summary;
         let id = self.header.id;
         let last_gap = self.last_gap;
         self.store.logs.values_mut().for_each(AssessedLog::skip_batches);
@@ -188,18 +190,6 @@ impl<'a> SegmentReplay<'a> {
             let contents: &mut GroupContents =
                 self.segment.groups.entry(listing.number).or_default();
             contents.observe_listing(listing);
-        }
-        let len = self.segment.len;
-        if let Some(link) = self.segment.link.filter(|link| len < link.record.sealed_len) {
-            let first_seq = self.header.predecessor.map_or(0, |record| record.last_seq);
-            let writers = self.store.troubles.value(fs, Writers::after(fs, first_seq, &link));
-            self.report(cut_short(
-                fs,
-                &self.header,
-                len,
-                &link,
-                writers.unwrap_or(Writers::UNKNOWN),
-            ));
         }
         self.store.segments.push(AssessedSegment { is_intact: true, ..self.segment });
         Predecessors { is_complete: true, last_gap }

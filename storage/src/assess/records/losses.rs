@@ -93,7 +93,7 @@ impl SegmentScan {
 }
 
 /// Returns the defect of a sealed segment whose file has only `len` bytes.
-pub(in crate::assess) fn cut_short(
+fn cut_short(
     fs: &dyn Fs,
     header: &SegmentHeader,
     len: u64,
