@@ -7,11 +7,11 @@
 //! | A file has a newer format | `Upgrade` |
 //! | Too many sectors are unreadable to assess the log | `Replace` |
 //! | A file cannot be read, and not because of a bad sector | `RestoreAccess` |
-//! | The default log, or every added group, may have lost a vote | `Replace` |
+//! | The default log, or every added group, may have lost a vote or has lost its start | `Replace` |
 //! | The directory comes from a backup | `BackupCopy`, or `Repair` if it is damaged |
 //! | A node of `hardlog-raft` lacks only what its peers can supply | `StartAndFetch` |
 //! | A log is damaged, and has its vote | `Repair` |
-//! | Some groups may have lost a vote | `ReplaceGroups` |
+//! | Some groups may have lost a vote, or have lost their start | `ReplaceGroups` |
 //! | A log records that synced data was lost | `StartWithoutVoting` |
 //! | Anything else | `Start` |
 
@@ -38,8 +38,8 @@ pub enum Advice {
     Repair,
     /// Start it, and replace the groups that [`VerifyReport::groups_to_replace`] lists.
     ReplaceGroups,
-    /// Replace it with a node that has a new id, because it may have lost a vote or its disk is
-    /// failing.
+    /// Replace it with a node that has a new id, because it may have lost a vote, cannot rebuild
+    /// its state, or has a failing disk.
     Replace,
     /// Remove the cause of a read error, and verify again.
     RestoreAccess,
@@ -59,6 +59,20 @@ pub enum OnlyCopyStep {
     Acknowledge,
     /// The log is that of `hardlog-raft`. It needs a rescue, unless it is a sole voter and has its vote.
     Rescue,
+}
+
+impl Summary {
+    /// Returns whether the log records a loss, and neither a snapshot nor a trim explains why it
+    /// starts after entry 1. An application without terms starts its logs at any index.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_start(&self) -> bool {
+        self.window.is_some_and(|(first, _)| first > 1)
+            && self.prev.is_none()
+            && self.mark.is_none()
+            && self.data_loss() >= Some(DataLoss::SyncedData)
+            && (self.hard_state.term > 0 || self.last.is_some_and(|id| id.term > 0))
+    }
 }
 
 impl VerifyReport {
@@ -160,7 +174,7 @@ impl VerifyReport {
         } else if self.errors().any(|finding| finding.code == Code::W303) {
             // The files of another log can hide the newest segment. A plan tells the cases apart.
             Advice::Repair
-        } else if self.has_node_lost_vote() {
+        } else if self.is_node_unusable() {
             Advice::Replace
         } else if self.is_backup_copy {
             if needs_repair { Advice::Repair } else { Advice::BackupCopy }
@@ -177,19 +191,24 @@ impl VerifyReport {
         }
     }
 
-    /// Returns the added groups that may have lost a vote, which no replica can supply.
+    /// Returns the added groups that may have lost a vote, which no replica can supply, or whose
+    /// repair has left no way to rebuild their state.
     pub fn groups_to_replace(&self) -> impl Iterator<Item = &GroupSummary> {
-        self.added().filter(|group| self.has_lost_vote(&group.log))
+        self.added().filter(|group| self.is_unusable(&group.log))
     }
 
-    fn has_node_lost_vote(&self) -> bool {
+    fn is_node_unusable(&self) -> bool {
         let is_truncated = self.findings.iter().any(|finding| finding.code == Code::W107);
         if is_truncated || self.summary.log_id.is_none() {
             return true;
         }
         let added_count = self.added().count();
-        self.default_log_in_use().is_some_and(|log| self.has_lost_vote(log))
+        self.default_log_in_use().is_some_and(|log| self.is_unusable(log))
             || (added_count > 0 && self.groups_to_replace().count() == added_count)
+    }
+
+    fn is_unusable(&self, log: &Summary) -> bool {
+        self.has_lost_vote(log) || log.has_lost_start()
     }
 
     fn has_lost_vote(&self, log: &Summary) -> bool {

@@ -3,7 +3,6 @@
 use std::{io, path::Path};
 
 use hardlog::{
-    DataLoss,
     inspect::{Advice, VerifyReport},
     repair::{Applied, Plan},
 };
@@ -38,7 +37,7 @@ pub(super) fn print_applied(
     if out.format != Format::Human {
         return out.object(&Repaired {
             plan: PlanObject::new("wal-tool.repaired/1", plan, report.outcome(), dir),
-            advice: advice::name(advice_after(plan, report)),
+            advice: advice::name(report.advice()),
             backup: (!plan.is_empty()).then(|| backup.display().to_string()),
         });
     }
@@ -61,17 +60,11 @@ pub(crate) fn print_advice(
     dir: &Path,
     out: &mut Out,
 ) -> io::Result<()> {
-    let advice = advice_after(plan, report);
+    let advice = report.advice();
     if advice == Advice::Repair && plan.needs_another_replica() {
         advice::print_for_remaining_groups(report, dir, out)?;
     } else {
         advice::print(advice, report, dir, out)?;
-    }
-    if advice != report.advice() {
-        out.paragraph(
-            "  ",
-            "No snapshot covers the dropped entries, so the log cannot rebuild the state.",
-        )?;
     }
     if advice != Advice::Replace {
         print_doubtful_slots(plan, out)?;
@@ -100,14 +93,4 @@ fn print_doubtful_slots(plan: &Plan, out: &mut Out) -> io::Result<()> {
         out.paragraph("  ", &text)?;
     }
     Ok(())
-}
-
-/// Returns the advice for a repaired node. Only the plan shows that its first entries are lost.
-fn advice_after(plan: &Plan, report: &VerifyReport) -> Advice {
-    let group = report.groups.iter().find(|group| group.key == plan.group);
-    let log = group.map_or(&report.summary, |group| &group.log);
-    let has_loss = log.data_loss() >= Some(DataLoss::SyncedData);
-    let covered = log.mark.map(|mark| mark.id.index);
-    let is_start_lost = has_loss && plan.trimmed.is_some_and(|trimmed| trimmed.last > covered);
-    if is_start_lost { Advice::Replace } else { report.advice() }
 }

@@ -270,6 +270,15 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
     if report.unreadable_bytes > 0 {
         reasons.push("The disk has unreadable sectors, and should be replaced.".to_owned());
     }
+    let startless = report.added().filter(|group| group.log.has_lost_start());
+    let startless: Vec<_> = startless.map(|group| group.key).collect();
+    let of_groups = group_text::describe_affected(&startless).map(|groups| format!(" of {groups}"));
+    if report.summary.has_lost_start() || of_groups.is_some() {
+        reasons.push(format!(
+            "No snapshot covers the lost first entries{}, so the log cannot rebuild the state.",
+            of_groups.unwrap_or_default()
+        ));
+    }
     if advice == Advice::Replace {
         reasons
             .push("Add a node with a new id and an empty directory, then remove this one.".into());
@@ -292,7 +301,8 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
         reasons.push(format!("{groups} still corrupt: a restart does not repair a group."));
     }
     reasons.extend(acknowledged(report));
-    let lost: Vec<_> = report.groups_to_replace().map(|group| group.key).collect();
+    let lost = report.groups_to_replace().filter(|group| !group.log.has_lost_start());
+    let lost: Vec<_> = lost.map(|group| group.key).collect();
     // After a failed read, a vote may only appear to be lost.
     if report.troubles.is_empty()
         && let Some(groups) = group_text::describe_affected(&lost)
