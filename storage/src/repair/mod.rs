@@ -104,7 +104,7 @@ use crate::{
     envelope::MasterKey,
     error::Error,
     fs::{Fs, LockState, reread::Reread},
-    inspect::{Finding, Outcome, ReadFailure, Summary},
+    inspect::{Finding, Outcome, ReadFailure, Summary, VerifyReport},
     layout::SegmentId,
     options::Options,
 };
@@ -411,6 +411,9 @@ pub struct Plan {
     pub lock: LockState,
     /// The outcome of verifying the log before the repair.
     pub outcome: Outcome,
+    /// The whole report of that verification.
+    #[doc(hidden)]
+    pub report: VerifyReport,
     /// The problems that verification found.
     pub findings: Vec<Finding>,
     /// The files that could not be read.

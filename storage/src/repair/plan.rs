@@ -477,6 +477,7 @@ impl Plan {
             is_unused_default_log: false,
             lock: report.lock.clone(),
             outcome: report.outcome(),
+            report: report.clone(),
             findings: report.findings.clone(),
             troubles: report.troubles.clone(),
             before: None,

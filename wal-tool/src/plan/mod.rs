@@ -24,7 +24,7 @@ use std::{
 use hardlog::{
     MasterKey, Options,
     fs::{Dir, Fs, disk::DiskFs},
-    inspect::{self, VerifyOptions},
+    inspect,
     repair::{self, ApplyOptions, Plan, RepairOptions, RepairRequest, Step},
 };
 
@@ -36,10 +36,7 @@ use crate::{
         out::{COLUMNS, Out},
         staging::{outside, outside_snapshots},
     },
-    input::{
-        keys,
-        options::{GroupSelector, indexes},
-    },
+    input::options::{GroupSelector, indexes},
     report::{advice, next},
 };
 
@@ -108,7 +105,7 @@ impl<'a> PlanCommand<'a> {
         }
         if !apply_options.apply {
             let plan = planned(&*disk, request, out)?;
-            show(&plan, self, (&*disk, keys), out)?;
+            show(&plan, self, &*disk, out)?;
             return Ok(plan.outcome.code());
         }
         let digest = match &apply_options.plan_digest {
@@ -116,7 +113,7 @@ impl<'a> PlanCommand<'a> {
             None => {
                 confirm::require_terminal(out)?;
                 let plan = planned(&*disk, request, out)?;
-                show(&plan, self, (&*disk, keys), out)?;
+                show(&plan, self, &*disk, out)?;
                 confirm::require_shown(out)?;
                 confirm::unless_implied(&plan, apply_options)?;
                 plan.digest
@@ -165,23 +162,20 @@ fn default_backup_path(dir: &Path, digest: &str) -> PathBuf {
 fn show(
     plan: &Plan,
     command: &PlanCommand<'_>,
-    (disk, keys): (&dyn Fs, &[MasterKey]),
+    disk: &dyn Fs,
     out: &mut Out,
 ) -> Result<(), Failure> {
     if !out.human() {
-        let object = PlanObject::new("wal-tool.plan/1", plan, plan.outcome, command.dir);
+        let object = PlanObject::new("wal-tool.plan/1", plan, &plan.report, command.dir);
         return Ok(out.object(&object)?);
     }
-    let mut report = None;
+    text::print(plan, command, out)?;
     // A plan describes the recorded loss only of a log that it rebuilds.
-    if plan.is_empty() || matches!(plan.steps[..], [Step::Open]) {
-        report = Some(keys::verify(disk, VerifyOptions::new().quick(true), keys, &mut |_| {})?);
+    let rebuilds_nothing = plan.is_empty() || matches!(plan.steps[..], [Step::Open]);
+    if rebuilds_nothing {
+        text::print_recorded_loss(&plan.report, command.dir, out)?;
     }
-    let has_recorded_loss = report.as_ref().is_some_and(advice::has_only_recorded_loss);
-    text::print(plan, command, has_recorded_loss, out)?;
-    if let Some(report) = &report {
-        text::print_recorded_loss(report, command.dir, out)?;
-    }
+    let has_recorded_loss = rebuilds_nothing && advice::has_only_recorded_loss(&plan.report);
     Ok(verdict::print(plan, has_recorded_loss, disk, out)?)
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use hardlog::{
-    inspect::Outcome,
+    inspect::VerifyReport,
     repair::{GroupOutcome, GroupPlan, Loss, Plan},
 };
 use serde::Serialize;
@@ -46,13 +46,18 @@ pub(super) struct PlanObject<'a> {
 }
 
 impl<'a> PlanObject<'a> {
-    /// `outcome` is that of the log as it is now.
-    pub(super) fn new(schema: &'static str, plan: &'a Plan, outcome: Outcome, dir: &Path) -> Self {
+    /// `report` describes the log as it is now.
+    pub(super) fn new(
+        schema: &'static str,
+        plan: &'a Plan,
+        report: &VerifyReport,
+        dir: &Path,
+    ) -> Self {
         let groups: Vec<Value> = plan.groups.iter().map(group).collect();
         Self {
             schema,
-            exit: outcome.code(),
-            verdict: json::verdict(outcome),
+            exit: report.outcome().code(),
+            verdict: json::verdict_of(report),
             dir: dir.display().to_string(),
             digest: &plan.digest,
             steps: plan.steps.iter().map(ToString::to_string).collect(),

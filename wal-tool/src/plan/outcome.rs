@@ -36,7 +36,7 @@ pub(super) fn print_applied(
     let Applied { plan, report, .. } = applied;
     if out.format != Format::Human {
         return out.object(&Repaired {
-            plan: PlanObject::new("wal-tool.repaired/1", plan, report.outcome(), dir),
+            plan: PlanObject::new("wal-tool.repaired/1", plan, report, dir),
             advice: advice::name(report.advice()),
             backup: (!plan.is_empty()).then(|| backup.display().to_string()),
         });

@@ -22,19 +22,13 @@ use crate::{
 /// Maximum number of findings in text output.
 const FINDINGS_MAX: usize = 20;
 
-pub(super) fn print(
-    plan: &Plan,
-    command: &PlanCommand<'_>,
-    has_recorded_loss: bool,
-    out: &mut Out,
-) -> io::Result<()> {
+pub(super) fn print(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()> {
     let dir = command.dir;
     let title = dir
         .file_name()
         .map_or_else(|| dir.display().to_string(), |name| name.to_string_lossy().into_owned());
     let title = out.styled(Style::Strong, &title);
-    let has_loss = has_recorded_loss || plan.data_loss == Some(DataLoss::Vote);
-    let verdict = advice::verdict_on(plan.outcome, &plan.findings, has_loss);
+    let verdict = advice::verdict(&plan.report);
     out.line(&format!("{title}  plan {}  found {verdict}", plan.digest))?;
     let notable = findings::merged(plan.findings.iter().filter(|f| f.severity > Severity::Note));
     for finding in notable.iter().take(FINDINGS_MAX) {

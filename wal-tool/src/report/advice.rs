@@ -94,11 +94,16 @@ pub(crate) fn is_group_warning(finding: &Finding) -> bool {
     finding.code == Code::W106 && finding.severity == Severity::Warning
 }
 
-/// Returns the verdict in text output.
+/// Returns the verdict in text output. A directory with corrupt groups, a recorded loss or a
+/// truncated segment opens, but does not heal.
 pub(crate) fn verdict(report: &VerifyReport) -> &'static str {
     match report.outcome() {
         Outcome::Clean if report.vote_maybe_lost() || report.refuses_new_groups() => WITH_LOSS,
-        outcome => verdict_on(outcome, &report.findings, has_only_recorded_loss(report)),
+        Outcome::Heals if report.findings.iter().any(is_group_warning) => "CORRUPT GROUPS",
+        Outcome::Heals if report.losses().next().is_some() || has_only_recorded_loss(report) => {
+            WITH_LOSS
+        }
+        outcome => outcome.name(),
     }
 }
 
@@ -111,17 +116,6 @@ pub(crate) fn has_only_recorded_loss(report: &VerifyReport) -> bool {
     has_loss
         && matches!(report.only_copy_step(), Some(OnlyCopyStep::Acknowledge | OnlyCopyStep::Rescue))
         || opens && report.snapshots_of_lost_entries().next().is_some()
-}
-
-/// Like [`verdict`], without a report. A directory with corrupt groups, a recorded loss or a
-/// truncated segment opens, but does not heal.
-pub(crate) fn verdict_on(outcome: Outcome, findings: &[Finding], has_loss: bool) -> &'static str {
-    match outcome {
-        Outcome::Heals if findings.iter().any(is_group_warning) => "CORRUPT GROUPS",
-        Outcome::Heals if findings.iter().any(|finding| finding.code == Code::W107) => WITH_LOSS,
-        Outcome::Heals if has_loss => WITH_LOSS,
-        _ => outcome.name(),
-    }
 }
 
 /// Prints `advice` and its reasons. A single segment file shows too little of its node for that.
