@@ -247,6 +247,21 @@ pub fn restore(
     Ok(Backup { files, shared: 0, report: verify(to, VerifyOptions::new(), &mut |_| {})? })
 }
 
+/// Describes the files that [`restore`] would copy from `from`. If `is_quick`, it reads none of them,
+/// and gives each the checksum 0.
+///
+/// # Errors
+/// `NotALog`, `Io`.
+#[doc(hidden)]
+pub fn describe_files(from: &dyn Fs, is_quick: bool) -> Result<Vec<CopiedFile>> {
+    let files = files_in_copy_order(&list_files(from)?).into_iter().flatten();
+    let describe = |file: LogFile| match is_quick {
+        true => Ok(CopiedFile::new(file.dir, file.name, file.len, 0)),
+        false => copy::checksum(file.at(from)),
+    };
+    files.map(describe).collect()
+}
+
 /// Records that `fs` comes from a backup, so that its first open records a lost vote. Call this
 /// before the first segment is copied.
 pub(crate) fn mark_as_copy(fs: &dyn Fs) -> Result<()> {

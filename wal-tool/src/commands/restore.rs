@@ -1,14 +1,11 @@
 //! `restore`: copies a backup into a new directory, and checks it against its manifest.
 
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use hardlog::{
     MasterKey, Mode,
     backup::{
-        Backup, CopiedFile,
+        Backup,
         location::{FILES, MANIFEST},
         restore,
     },
@@ -72,16 +69,7 @@ pub(crate) fn run(args: &Args, keys: &KeyFiles, out: &mut Out) -> CommandResult 
     let total = listed.files().iter().map(|file| file.len).fold(0, u64::saturating_add);
     let mut backup =
         with_progress(total, out, |step| restore(&from, &DiskFs::new(staged.path()), step))?;
-    let identity = |file: CopiedFile| (file.name, file.dir, file.len, file.crc);
-    let copied: BTreeSet<_> = backup.files.iter().cloned().map(identity).collect();
-    let wanted: BTreeSet<_> = listed.files().into_iter().map(identity).collect();
-    if let Some((name, ..)) = copied.symmetric_difference(&wanted).next() {
-        return Err(Failure::Damaged(format!(
-            "the backup has changed since it was made: {name} does not match {}; nothing was \
-             restored; use another backup, or copy this one's `log` directory and repair the copy",
-            path.display()
-        )));
-    }
+    listed.compare(&path, &backup.files, false)?;
     let is_authenticated = authenticate(args, &mut backup, staged.path(), keys)?;
     staged.commit()?;
     for finding in &mut backup.report.findings {

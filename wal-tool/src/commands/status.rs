@@ -21,6 +21,7 @@ use crate::{
         number,
         out::{Format, Out, Style},
     },
+    formats::manifest,
     input::{keys, log_path::log_dir, options::GroupSelector, source::Source},
     report::{advice, findings, group_text, hard_state, json, mode, next},
 };
@@ -70,6 +71,7 @@ pub(super) fn summarize(
     let fs = source.fs();
     let options = VerifyOptions::new().quick(true).group(selector.key);
     let report = keys::verify(fs, options, keys, &mut |_| {})?;
+    manifest::check_backup(dir, &report)?;
     let found = inspect::list_files(fs)?;
     let free = FreeSpace {
         log: fs.free_space().ok(),

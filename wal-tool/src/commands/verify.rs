@@ -19,6 +19,7 @@ use crate::{
         number,
         out::{Out, Style},
     },
+    formats::manifest,
     input::{
         keys,
         log_path::log_dir,
@@ -56,6 +57,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let options = VerifyOptions::new().quick(args.quick);
     let report = keys::verify(source.fs(), options, keys, &mut |at| out.progress(at))?;
     out.clear_progress();
+    manifest::check_backup(&args.dir, &report)?;
     let code = show(&report, &args.dir, out)?;
     // Without a readable segment header, the log has no id and its mode is unknown.
     let is_unencrypted = report.key_id.is_none() && report.summary.log_id.is_some();

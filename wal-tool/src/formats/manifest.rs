@@ -8,15 +8,19 @@
 //! An argument that is only read may name either `PATH` or `PATH/log`.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{BufRead, BufReader},
     path::Path,
 };
 
 use hardlog::{
-    backup::{Backup, CopiedFile, location::MANIFEST},
+    backup::{
+        Backup, CopiedFile, describe_files,
+        location::{self, MANIFEST},
+    },
     fs::{Access, Dir, Fs, disk::DiskFs},
-    inspect::Outcome,
+    inspect::{Outcome, VerifyReport},
 };
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -82,10 +86,44 @@ impl Manifest {
         self.files.iter().filter_map(file).collect()
     }
 
+    /// Fails unless this manifest, which was read from `path`, lists exactly the files `found`.
+    /// If `is_quick`, their checksums are ignored.
+    pub(crate) fn compare(
+        &self,
+        path: &Path,
+        found: &[CopiedFile],
+        is_quick: bool,
+    ) -> Result<(), Failure> {
+        let identities = |files: &[CopiedFile]| -> BTreeSet<_> {
+            let crc = |file: &CopiedFile| (!is_quick).then_some(file.crc);
+            files.iter().map(|file| (file.name.clone(), file.dir, file.len, crc(file))).collect()
+        };
+        match identities(found).symmetric_difference(&identities(&self.files())).next() {
+            None => Ok(()),
+            Some((name, ..)) => Err(Failure::Damaged(format!(
+                "the backup has changed since it was made: {name} does not match {}, so it cannot \
+                 be restored; use another backup, or copy this one's `log` directory and repair \
+                 the copy",
+                path.display()
+            ))),
+        }
+    }
+
     /// Returns whether the log was damaged when it was copied.
     pub(crate) fn was_damaged(&self) -> bool {
         self.verdict == json::verdict(Outcome::Damaged)
     }
+}
+
+/// Fails as a restore would if `dir` is the log of a backup, and only the manifest shows that this
+/// is incomplete.
+pub(crate) fn check_backup(dir: &Path, report: &VerifyReport) -> Result<(), Failure> {
+    let backup = location::backup_dir(dir);
+    if backup == dir || !matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
+        return Ok(());
+    }
+    let path = backup.join(MANIFEST);
+    read(&path)?.compare(&path, &describe_files(&DiskFs::new(dir), report.quick)?, report.quick)
 }
 
 /// Writes the manifest of the backup in `dir`, and reads it back.
