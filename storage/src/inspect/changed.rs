@@ -1,7 +1,8 @@
 //! Tells the writer's deletions apart from damage, for readers of a log that is in use.
 //!
 //! A reader works from the report of a verification. If a file in that report has lost its name
-//! since, the writer has reclaimed it and may have recycled it. Its contents prove nothing.
+//! since, the writer has reclaimed it, and may have emptied or recycled it, even while the reader has
+//! it open. What a read finds there is neither damage nor the whole log.
 
 use std::io::{self, ErrorKind};
 
@@ -9,7 +10,7 @@ use crate::{
     error::{Error, Result},
     fs::{Access, Dir, Fs},
     inspect::report::{Role, VerifyReport},
-    layout::segment_name,
+    layout::{SegmentId, segment_name},
 };
 
 impl VerifyReport {
@@ -25,6 +26,11 @@ impl VerifyReport {
         let mut marked = self.snapshots.iter().filter(|snapshot| snapshot.marked);
         marked.try_for_each(|snapshot| check_exists(fs, Dir::Snapshots, &snapshot.name))
     }
+}
+
+/// Returns whether a segment that was listed earlier has been deleted.
+pub(super) fn is_deleted(fs: &dyn Fs, id: SegmentId) -> bool {
+    check_exists(fs, Dir::Root, &segment_name(id)).is_err()
 }
 
 /// Fails if a file that was listed earlier has been deleted.

@@ -55,15 +55,13 @@ pub struct Replica {
     pub span: Option<(Index, Index)>,
     /// The number of its entries that could not be read.
     pub missing: u64,
-    /// The comparison has met damage, which a quick verification may not find.
-    has_damaged_entries: bool,
 }
 
 impl Replica {
     /// Returns the result of its quick verification and of reading its entries.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
-        with_damage(self.report.outcome(), self.has_damaged_entries)
+        with_damage(self.report.outcome(), self.missing > 0)
     }
 }
 
@@ -215,13 +213,10 @@ impl ComparedEntry {
 struct Unreadable {
     /// The first and last index of each range, in order.
     ranges: Vec<(Index, Index)>,
-    /// False if a running node may only have deleted them.
-    is_damage: bool,
 }
 
 impl Unreadable {
-    fn add(&mut self, (first, last): (Index, Index), is_damage: bool) {
-        self.is_damage |= is_damage;
+    fn add(&mut self, (first, last): (Index, Index)) {
         match self.ranges.last_mut() {
             Some((_, end)) if *end + 1 == first => *end = last,
             _ => self.ranges.push((first, last)),
@@ -247,7 +242,7 @@ fn read(
         match row {
             LiveItem::Entry(entry) => {
                 if !entry.sound {
-                    unreadable.add((entry.id.index, entry.id.index), true);
+                    unreadable.add((entry.id.index, entry.id.index));
                 }
                 let mut compared = ComparedEntry::without_payload(KnownId::Stored(entry.id));
                 if !slots.is_some_and(|slots| slots.id_decides(entry.id)) {
@@ -257,7 +252,7 @@ fn read(
                 }
                 chunk.push(compared);
             }
-            LiveItem::Missing(range, cause) => unreadable.add(range, cause.is_some()),
+            LiveItem::Missing(range, _) => unreadable.add(range),
         }
         debug_assert!(chunk.len() <= CHUNK_LEN, "a chunk has {} entries", chunk.len());
         if chunk.len() < CHUNK_LEN && chunk_bytes < CHUNK_BYTES {
@@ -298,7 +293,6 @@ impl Comparison {
             report: window.report().clone(),
             span: window.span(),
             missing: 0,
-            has_damaged_entries: false,
         };
         let ids_only = windows.iter().map(|window| {
             let summary = &window.report().summary;
@@ -397,9 +391,8 @@ impl Comparison {
         }
     }
 
-    fn add_unreadable(&mut self, replica: usize, Unreadable { ranges, is_damage }: &Unreadable) {
+    fn add_unreadable(&mut self, replica: usize, Unreadable { ranges }: &Unreadable) {
         self.replicas[replica].missing = ranges.iter().map(|(first, last)| last - first + 1).sum();
-        self.replicas[replica].has_damaged_entries = *is_damage;
         let shared = ranges.iter().filter(|(_, last)| Some(*last) >= self.lowest);
         self.first_unreadable = shared.map(|(first, _)| *first).chain(self.first_unreadable).min();
     }

@@ -34,7 +34,7 @@ use crate::{
     fs::{Dir, Fs},
     hard_state::HardState,
     inspect::{
-        changed::check_exists,
+        changed::{check_exists, is_deleted},
         envelopes::GroupDecoder,
         report::{Role, SegmentReport, VerifyReport},
         verify::{Verified, VerifyOptions, verify_as_summary},
@@ -252,19 +252,19 @@ fn dump_to(
         emitter.removals = Removals::after(segment, emitter.group, &assessment, &report);
         let read = emitter.segment(fs, segment, report.lock.is_held());
         let is_stopped = read.as_ref().is_ok_and(|(flow, _)| flow.is_break());
-        if let Err(e) = check_exists(fs, Dir::Root, &segment_name(segment.id))
-            && !is_stopped
-        {
-            troubles.push(ReadFailure::new(segment.file.clone(), &e));
-        }
-        match read {
+        let exists = check_exists(fs, Dir::Root, &segment_name(segment.id));
+        match if is_stopped { read } else { exists.and(read) } {
             Ok((next, stopped)) => {
                 flow = next;
                 position = Some(stopped);
             }
-            // The segment was deleted by a trim after the directory was listed.
-            Err(e) if e.is_not_found() => position = None,
-            Err(e) => troubles.push(ReadFailure::new(segment.file.clone(), &e)),
+            Err(e) => {
+                troubles.push(ReadFailure::new(segment.file.clone(), &e));
+                if is_deleted(fs, segment.id) {
+                    // Following continues in the next segment that exists.
+                    position = Some(ResumePoint::past(segment.id));
+                }
+            }
         }
     }
     if flow.is_continue() {
@@ -318,6 +318,10 @@ struct ResumePoint {
 }
 
 impl ResumePoint {
+    const fn past(segment: SegmentId) -> Self {
+        Self { segment, offset: u64::MAX, seq: 0, is_at_damage: false }
+    }
+
     fn after(segment: SegmentId, ending: &WalkEnd) -> Self {
         let is_at_damage = ending.verdict == Verdict::Corrupt;
         Self { segment, offset: ending.valid_end, seq: ending.seq, is_at_damage }
@@ -374,9 +378,10 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         from: u64,
     ) -> Result<(ControlFlow<()>, WalkEnd)> {
         let mut flow = ControlFlow::Continue(());
-        let is_reclaimed = || check_exists(fs, Dir::Root, &segment_name(file.header.id)).is_err();
         let (ending, _) = file.walk(sealed_len, WalkChecks::Thorough, |event| {
-            if !matches!(event, WalkEvent::State(..) | WalkEvent::Batch(..)) && is_reclaimed() {
+            if !matches!(event, WalkEvent::State(..) | WalkEvent::Batch(..))
+                && is_deleted(fs, file.header.id)
+            {
                 return ControlFlow::Break(());
             }
             if start_offset(&event) >= from {

@@ -6,7 +6,7 @@
 //! assessed first, as it is for a repair.
 //!
 //! If the log is in use, the result reflects the time of that assessment. Later writes are not
-//! read, and entries in a segment that is deleted in the meantime are reported as missing.
+//! read, and reading fails if a needed segment is deleted in the meantime.
 //!
 //! INVARIANT: the yielded items cover consecutive indexes. Entries that are unreadable, or that a
 //! lost batch may have replaced, yield `LiveItem::Missing`.
@@ -215,7 +215,7 @@ impl LiveEntries {
     /// Calls `each` for the live entries in `indexes`, in order, until it breaks.
     ///
     /// # Errors
-    /// `Io` if a file cannot be read. A deleted file yields [`LiveItem::Missing`] instead.
+    /// `Io` if a file cannot be read, or if a running log has deleted one since the view was created.
     pub fn entries(
         &self,
         fs: &dyn Fs,
@@ -228,8 +228,18 @@ impl LiveEntries {
         if low > high {
             return Ok(());
         }
-        self.troubles.check()?;
-        EntryEmitter::new(fs, self, each, low..=high).run()
+        let mut unchanged = Ok(());
+        let mut unless_changed = |item: LiveItem<'_>| {
+            if !matches!(item, LiveItem::Entry(entry) if entry.sound) {
+                unchanged = self.report.check_unchanged(fs);
+            }
+            if unchanged.is_ok() { each(item) } else { ControlFlow::Break(()) }
+        };
+        let emitter = EntryEmitter::new(fs, self, &mut unless_changed, low..=high);
+        match self.troubles.check().and_then(|()| emitter.run()) {
+            Ok(()) => unchanged,
+            failed => self.report.check_unchanged(fs).and(failed),
+        }
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
     input::{
         log_path::log_dir,
         options::GroupSelector,
-        source::{Source, title},
+        source::{Source, pin_briefly, title},
     },
     report::{
         group_text,
@@ -59,6 +59,7 @@ struct Comparison {
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let sources = args.dirs.iter().map(|dir| Source::open(dir)).collect::<Result<Vec<_>, _>>()?;
     let all: Vec<&dyn Fs> = sources.iter().map(Source::fs).collect();
+    all.iter().copied().for_each(pin_briefly);
     out.spinner("comparing");
     let compared = inspect::diff_with_keys(&all, args.selector.key, keys);
     out.clear_progress();

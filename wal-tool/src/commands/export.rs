@@ -189,7 +189,8 @@ impl Exporter<'_> {
     ) -> Result<(), Failure> {
         let Self { fs, report, lines, is_damaged, .. } = self;
         lines.opening(&Opening::Log(header(report, summary, fs.root())?))?;
-        let mut is_complete = snapshot(snapshots, summary, lines)?;
+        let has_snapshot = snapshot(snapshots, summary, lines)?;
+        let mut is_complete = has_snapshot;
         let mut entries = 0;
         let mut written = Ok(());
         let read = read(&mut |item| {
@@ -207,7 +208,7 @@ impl Exporter<'_> {
         });
         *is_damaged |= !is_complete;
         written?;
-        if !is_complete || read.is_err() {
+        if !has_snapshot || read.is_err() {
             report.check_unchanged(*fs)?;
         }
         read?;

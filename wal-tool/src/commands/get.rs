@@ -83,12 +83,6 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     }
     let mut result = Ok(DAMAGED);
     window.entries(source.fs(), index..=index, &mut |row| {
-        if !matches!(row, LiveItem::Entry(entry) if entry.sound)
-            && let Err(changed) = window.report().check_unchanged(source.fs())
-        {
-            result = Err(changed.into());
-            return ControlFlow::Break(());
-        }
         result = match row {
             LiveItem::Entry(entry) => entry_found(args, &window, entry, out),
             LiveItem::Missing(_, why) => {

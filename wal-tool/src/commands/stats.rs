@@ -10,10 +10,14 @@ use crate::{
     base::{
         exit::CommandResult,
         number,
-        out::{Format, Out},
+        out::{Format, Out, note},
         table::{Align, Table, bar},
     },
-    input::{log_path::log_dir, options::GroupSelector, source::Source},
+    input::{
+        log_path::log_dir,
+        options::GroupSelector,
+        source::{Source, pin_briefly},
+    },
     report::{
         group_text, hard_state,
         json::{ModeFields, Rows},
@@ -55,10 +59,14 @@ struct Totals {
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
+    pin_briefly(source.fs());
     out.spinner("reading");
     let counted = inspect::stats_of_group(source.fs(), args.selector.key);
     out.clear_progress();
     let (stats, report) = counted?;
+    for trouble in &report.troubles {
+        note(&format!("the counts are incomplete: {trouble}"));
+    }
     let code = report.outcome().code();
     if out.format == Format::Human {
         human(&stats, &report, out)?;

@@ -19,7 +19,7 @@ use crate::{
     directory::list_files,
     error::{Error, Result},
     fs::Fs,
-    inspect::report::VerifyReport,
+    inspect::{changed::is_deleted, report::VerifyReport},
     layout::SegmentId,
     segment::{
         file::SegmentFile,
@@ -104,16 +104,17 @@ impl Follower<'_, '_> {
         let next = self.successor(at.segment)?;
         let predecessor = next.as_ref().and_then(|next| next.predecessor);
         let sealed = predecessor.filter(|record| record.id == at.segment);
-        let polled = match SegmentFile::open(self.fs, at.segment) {
-            Ok(file) => self.read(&file.sealed_by(sealed), sealed.map(|it| it.sealed_len), at)?,
-            Err(e) if e.is_not_found() => {
-                if sealed.is_some_and(|record| at.offset < record.sealed_len) {
-                    self.report_deleted(at.segment);
-                }
-                ControlFlow::Continue(at)
-            }
-            Err(e) => return Err(e),
+        let sealed_len = sealed.map(|record| record.sealed_len);
+        let file = SegmentFile::open(self.fs, at.segment);
+        let polled = match file.and_then(|file| self.read(&file.sealed_by(sealed), sealed_len, at))
+        {
+            Err(_) if is_deleted(self.fs, at.segment) => ControlFlow::Continue(at),
+            polled => polled?,
         };
+        let reached = polled.continue_value().zip(sealed_len);
+        if reached.is_some_and(|(end, len)| end.offset < len) && is_deleted(self.fs, at.segment) {
+            self.report_deleted(at.segment);
+        }
         if let Some(skipped) = predecessor.filter(|record| record.id > at.segment) {
             self.report_deleted(skipped.id);
         }
@@ -179,7 +180,7 @@ impl Follower<'_, '_> {
                     return Ok(Some(NextSegment { at, predecessor: file.header.predecessor }));
                 }
                 // If the dump needed it, the next segment names it.
-                Err(e) if e.is_not_found() => {}
+                Err(_) if is_deleted(self.fs, segment) => {}
                 Err(e) if e.shows_loss() => self.report(segment, &e),
                 Err(e) => return Err(e),
             }

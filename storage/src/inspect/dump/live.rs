@@ -28,7 +28,6 @@ pub fn dump_live(
     let view = LiveEntries::with_keys(fs, options.group, &options.keys)?;
     let mut report = view.report().clone();
     let options = options.resolve_tail(&report);
-    let mut unchanged = Ok(());
     let mut damage = Vec::new();
     view.entries(fs, options.indexes.clone().unwrap_or(0..=Index::MAX), &mut |item| {
         let finding = match item {
@@ -50,16 +49,11 @@ pub fn dump_live(
                 cause.unwrap_or_else(unknown).entries(Some(indexes), None)
             }
         };
-        // A running writer may have deleted the segment, which is no damage.
-        unchanged = report.check_unchanged(fs);
-        if unchanged.is_err() {
-            return ControlFlow::Break(());
-        }
         if damage.len() < DAMAGE_MAX {
             damage.push(finding.clone());
         }
         each(DumpRow::Damage(finding))
     })?;
     report.findings.extend(damage);
-    unchanged.map(|()| report)
+    Ok(report)
 }

@@ -225,7 +225,7 @@ fn a_window_reports_missing_entries_in_the_middle_and_at_the_end() {
     let window = LiveEntries::new(&fs).expect("read the live entries");
     for deleted in [ids[1], ids[ids.len() - 1]] {
         let fs = fs.kill_image();
-        fs.remove_file(Dir::Root, &segment_name(deleted));
+        fs.truncate_file(Dir::Root, &segment_name(deleted), 8192);
         let (mut next, mut missing) = (1, 0);
         window
             .entries(&fs, 0..=u64::MAX, &mut |row| {
@@ -243,5 +243,8 @@ fn a_window_reports_missing_entries_in_the_middle_and_at_the_end() {
             .expect("read the entries");
         assert_eq!(next, 401, "segment {deleted}");
         assert!((1..200).contains(&missing), "{missing} entries of segment {deleted}");
+        fs.remove_file(Dir::Root, &segment_name(deleted));
+        let read = window.entries(&fs, 0..=u64::MAX, &mut |_| ControlFlow::Continue(()));
+        assert!(read.expect_err("a file is gone").to_string().contains("the log changed"));
     }
 }
