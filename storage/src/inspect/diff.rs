@@ -374,7 +374,9 @@ impl Comparison {
             return;
         }
         let commit = |at: usize| self.replicas[at].report.summary.hard_state.commit;
-        let committed = are_undamaged && index <= commit(left_replica).min(commit(right_replica));
+        // Commit index 0 shows no entry.
+        let committed =
+            are_undamaged && index.max(1) <= commit(left_replica).min(commit(right_replica));
         let difference = self.differences.entry(replicas).or_insert(Difference {
             replicas,
             index,

@@ -436,11 +436,12 @@ impl VerifyReport {
         group.map_or(&self.summary, |group| &group.log).hard_state.commit
     }
 
-    /// Returns the errors that affect committed, and therefore acknowledged, entries.
+    /// Returns the errors that affect committed, and therefore acknowledged, entries. Commit index 0
+    /// shows no entry.
     pub fn acknowledged(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|finding| {
             finding.severity == Severity::Error
-                && finding.indexes.is_some_and(|(first, _)| first <= self.commit_of(finding))
+                && finding.indexes.is_some_and(|(first, _)| first.max(1) <= self.commit_of(finding))
         })
     }
 }

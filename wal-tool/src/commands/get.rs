@@ -116,7 +116,7 @@ fn entry_found(
 ) -> CommandResult {
     let code = if entry.sound { CLEAN } else { DAMAGED };
     let commit = hard_state::commit(&window.report().summary);
-    let committed = entry.id.index <= commit;
+    let committed = commit > 0 && entry.id.index <= commit;
     let mut decoder = Decoder::start(&args.decode)?;
     let decoded = decoder.decode(entry.payload, entry.sound)?;
     decoder.finish()?;

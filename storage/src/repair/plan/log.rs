@@ -452,6 +452,7 @@ impl LogPlanner<'_> {
         let intact = log.ledger.parts(first..end).filter(|range| range.is_intact());
         let complete = intact.map(|range| range.count()).sum();
         let committed = end.min(log.commit_seen.saturating_add(1)).saturating_sub(first);
+        let committed = if log.has_committed(first) { committed } else { 0 };
         Loss { first, last, complete, committed }
     }
 
