@@ -22,10 +22,10 @@ use std::{
 };
 
 use hardlog::{
-    MasterKey, Options,
+    Error, MasterKey, Options,
     fs::{Dir, Fs, disk::DiskFs},
     inspect,
-    repair::{self, ApplyOptions, Plan, RepairOptions, RepairRequest, Step},
+    repair::{self, ApplyOptions, Plan, RepairError, RepairOptions, RepairRequest, Step},
 };
 
 use self::object::PlanObject;
@@ -137,9 +137,24 @@ impl<'a> PlanCommand<'a> {
         out.spinner("backup, repair, verification");
         let applied = interrupt::deferred(|| request.apply(&disk, &options));
         out.clear_progress();
-        let applied = applied?;
+        let applied = applied.map_err(|error| with_backup_hint(error, &place))?;
         outcome::print_applied(&applied, dir, &place, out)?;
         Ok(applied.report.outcome().code())
+    }
+}
+
+/// Names the way out if `error` concerns the backup in `place`.
+fn with_backup_hint(error: RepairError, place: &Path) -> Failure {
+    match &error {
+        RepairError::Log(Error::Io { path, .. } | Error::Full { path, .. })
+            if path.starts_with(place) =>
+        {
+            Failure::Io(format!(
+                "cannot back up the log, which is unchanged: {error}; pass --backup a path that \
+                 this user can write to"
+            ))
+        }
+        _ => error.into(),
     }
 }
 
