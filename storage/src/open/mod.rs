@@ -100,6 +100,10 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
         return Err(Error::Exists { path: root, found });
     }
     clean_tmp(&*fs, |_, _| false)?;
+    let foreign = Inventory::of(&*fs, LockState::Free, &[Dir::Root])?.foreign;
+    if !foreign.is_empty() {
+        tracing::warn!(dir = %root.display(), files = ?foreign, "creating a log beside other files");
+    }
     let mut log_id = LogId::default();
     for half in log_id.0.chunks_mut(size_of::<u64>()) {
         let random = fs.random().map_err(|e| Error::io("generate a log ID for", &root, e))?;
@@ -112,6 +116,7 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
         log_id,
         incarnation: 1,
         window,
+        foreign,
         mode: wal.codec().encoding().directory_mode(),
         key_id: wal.codec().encoding().key_id(),
         took: started.elapsed(),

@@ -80,7 +80,8 @@ fn no_log_is_created_implicitly_beside_another_store() {
         assert!(error.to_string().contains(name) && error.to_string().contains(store), "{error}");
         assert_eq!(fs.names(Dir::Root), [name]);
     }
-    open(&with_file("node.toml")).unwrap();
+    let (_, report) = open(&with_file("closed-0")).unwrap();
+    assert!(report.to_string().contains("closed-0"), "{report}");
 }
 
 #[test]
