@@ -160,6 +160,12 @@ pub enum Error {
         /// What the write is waiting for.
         cause: String,
     },
+    /// A call panicked on a worker thread, which runs the application's code for snapshots and its
+    /// codec.
+    #[error(
+        "a worker thread panicked, probably in the application's code; see the panic's message"
+    )]
+    Panicked,
 }
 
 #[doc(hidden)]

@@ -204,7 +204,7 @@ impl Runner {
                 return Err(Failure { error, work: Some(work), duration: Duration::ZERO });
             }
         }
-        let panicked = Failure { error: Error::Closed, work: None, duration: Duration::ZERO };
+        let panicked = Failure { error: Error::Panicked, work: None, duration: Duration::ZERO };
         result.await.unwrap_or(Err(panicked))
     }
 }

@@ -106,6 +106,7 @@ async fn panics_do_not_exhaust_the_pool() {
     for key in 1..=6 {
         let app = Blocked { panics: key < 6, ..Blocked::default() };
         app.released.set(()).unwrap();
-        assert_eq!(snapshot(LogStore::new(groups.add(key).unwrap()), app).await.is_ok(), key == 6);
+        let error = snapshot(LogStore::new(groups.add(key).unwrap()), app).await.err();
+        assert_eq!(error.map(|it| it.to_string().contains("panicked")), (key < 6).then_some(true));
     }
 }
