@@ -3,6 +3,7 @@
 //! Most logs are built on the simulated disk, which makes them deterministic, and then copied to
 //! the real file system.
 
+mod agreement;
 mod before_digests;
 mod codes;
 mod copies;
@@ -21,6 +22,7 @@ mod modes;
 mod openraft;
 mod random_damage;
 mod repair;
+mod salvage;
 mod samples;
 mod schema;
 mod single_file;

@@ -2,7 +2,9 @@
 //!
 //! Each seed lets the client write a member's log and a replica's. After each fault, the test
 //! follows the advice of a verification, with and without the replica, and starts the client again.
-//! Every entry must survive, or be named in the plan. The replica must prevent any loss.
+//! Every entry must survive, or be named in the plan. The replica must prevent any loss. Without one,
+//! the entries before the first damaged batch must survive. All checks of a directory must agree,
+//! before and after each repair.
 //!
 //! Without terms or snapshots, a peer can neither confirm the last entry nor make up for those that
 //! it has trimmed. Such a client is therefore also repaired from a backup, which must lose nothing.
@@ -10,17 +12,22 @@
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_MATRIX_SECONDS` how long further ones are tried.
 
 use std::{
+    ops::ControlFlow,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use hardlog::{
     DataLoss, Entry, EntryId, Groups, Index, Log,
+    backup::backup,
     fs::{
         Dir, Fs,
         sim::{Rng, SimFs},
     },
-    inspect::{Advice, OnlyCopyStep, Outcome},
+    inspect::{
+        self, Advice, LiveEntries, LiveItem, OnlyCopyStep, Outcome, VerifyOptions, VerifyReport,
+    },
+    layout::segment_name,
     repair::{self, ApplyOptions, Plan, RepairOptions},
 };
 use hardlog_effort::{budget, setting};
@@ -171,6 +178,8 @@ fn repair<C: Client>(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Pla
         let replica = replica.map(|disk| disk as &dyn Fs);
         let request = RepairOptions { replica, ..RepairOptions::default() }.for_group(group);
         let plan = request.plan(disk).unwrap();
+        assert_eq!((plan.outcome, plan.report.advice()), (report.outcome(), report.advice()));
+        assert_checks_agree(disk, &report);
         if let Some(why) = plan.hopeless {
             return Err(why);
         }
@@ -184,10 +193,46 @@ fn repair<C: Client>(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Pla
         };
     }
     assert_ne!(report.outcome(), Outcome::Damaged, "{report} after {plans:?}");
+    assert_checks_agree(disk, &report);
     Ok(plans.into_iter().find(|plan| plan.group == C::GROUP))
 }
 
-fn inspect_or_refuse(disk: &SimFs) -> Result<hardlog::inspect::VerifyReport, String> {
+/// Asserts that a quick check and a backup say the same of `disk` as the `full` verification, except
+/// that the quick one may miss damage.
+fn assert_checks_agree(disk: &SimFs, full: &VerifyReport) {
+    let quick = inspect::verify(disk, VerifyOptions::new().quick(true), &mut |_| {}).unwrap();
+    if full.outcome() != Outcome::Damaged {
+        assert_eq!(quick.advice(), full.advice(), "{quick}, but in full {full}");
+    }
+    let copy = backup(disk, &SimFs::new(0), &mut |_| {}).unwrap().report;
+    let is_damaged = |report: &VerifyReport| report.outcome_as_copy() == Outcome::Damaged;
+    assert_eq!(is_damaged(&copy), is_damaged(full), "the backup is {copy}, but the log {full}");
+}
+
+/// Returns the last entry that must survive `fault` without a replica: one whose batch precedes the
+/// damage. With terms, it must also have been committed by then.
+fn last_before<C: Client>(intact: &SimFs, (dir, name, fault): &(Dir, String, Fault)) -> Index {
+    let at = match *fault {
+        Fault::Truncated(at) | Fault::ZeroedPage(at) | Fault::FlippedBit(at) => at,
+        Fault::Deleted | Fault::Overwritten(_) => 0,
+    };
+    let mut last = 0;
+    let view = LiveEntries::of_group(intact, C::GROUP).unwrap();
+    let (first, _) = view.span().unwrap_or_default();
+    let each = &mut |item: LiveItem<'_>| match item {
+        LiveItem::Entry(it) if (&segment_name(it.segment), it.offset) <= (name, at) => {
+            // This batch may be the damaged one. The commit index lags by at most 3 entries.
+            let before = it.id.index.saturating_sub(1);
+            last = if it.id.term == 0 { before } else { before.saturating_sub(3).min(COMMITTED) };
+            ControlFlow::Continue(())
+        }
+        _ => ControlFlow::Break(()),
+    };
+    view.entries(intact, 0..=LAST, each).unwrap();
+    if *dir == Dir::Root && last >= first { last } else { 0 }
+}
+
+fn inspect_or_refuse(disk: &SimFs) -> Result<VerifyReport, String> {
     let has_segment = disk.names(Dir::Root).iter().any(|name| name.ends_with(".wal"));
     has_segment.then(|| verify(disk)).ok_or_else(|| "no segment is left".to_owned())
 }
@@ -258,6 +303,9 @@ fn check<C: Client>(intact: &SimFs, fault: &(Dir, String, Fault), peer: &SimFs, 
     };
     let log = open::<C>(&disk).unwrap();
     assert_kept_or_named(&entries, &log, plan.as_ref());
+    if let (Replica::None, kept @ 1..) = (kind, last_before::<C>(intact, fault)) {
+        assert!(log.next_log_index() > kept, "entry {kept} precedes the damage: {plan:?}");
+    }
     let loss = log.data_loss();
     let has_all = kind == Replica::Backup || kind == Replica::Peer && C::GROUP.is_none();
     if has_all && loss != Some(DataLoss::Vote) {

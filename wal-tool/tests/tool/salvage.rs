@@ -1,0 +1,225 @@
+//! A repair of the only copy loses no more than the damage.
+
+use std::{fs, path::Path};
+
+use hardlog::{Batch, Class, DataLoss, EntryId, Groups, Log, Options};
+use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
+
+use crate::{
+    code,
+    drills::{apply, set_up},
+    keys::{succeed, tree},
+    text, tool,
+};
+
+/// How the batch with a payload is damaged.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fault {
+    FlippedBit,
+    /// The page in which the payload starts.
+    ZeroedPage,
+}
+
+pub(crate) fn options() -> Options {
+    Options::new().segment_size(4 << 20).background(false)
+}
+
+pub(crate) fn payload(index: u64) -> String {
+    format!("<{index:.>498}>")
+}
+
+/// Damages the first copy of `stored` in the segments of `dir`.
+pub(crate) fn damage(dir: &Path, stored: &str, fault: Fault) {
+    let segments = tree(dir).into_iter().filter(|it| it.0.extension().is_some_and(|e| e == "wal"));
+    for (path, mut bytes) in segments {
+        let found = bytes.windows(stored.len()).position(|part| part == stored.as_bytes());
+        let Some(at) = found else { continue };
+        match fault {
+            Fault::FlippedBit => bytes[at + 9] ^= 1,
+            Fault::ZeroedPage => bytes[at / 4096 * 4096..][..4096].fill(0),
+        }
+        return fs::write(path, bytes).expect("write the segment");
+    }
+    panic!("no segment has {stored}");
+}
+
+/// Appends the entries up to `last`, each in its own batch.
+pub(crate) fn append(log: &mut Log, term: u64, last: u64) {
+    for index in log.next_log_index()..=last {
+        log.append_commands(term, [payload(index)]).expect("append the entry");
+    }
+    log.sync().expect("sync the log");
+}
+
+/// Creates `n1`, whose default log or group `key` is written by `write`.
+fn written(key: Option<u64>, write: impl Fn(&mut Log)) -> tempfile::TempDir {
+    let home = set_up(&[]);
+    let groups = Groups::create(home.path().join("n1"), options()).expect("create the log");
+    write(&mut key.map_or_else(|| groups.default_log(), |key| groups.add(key)).expect("get it"));
+    groups.close().expect("close cleanly");
+    home
+}
+
+/// Opens a log, and checks that it has the payloads that [`append`] wrote.
+fn open(dir: &Path, key: Option<u64>) -> Log {
+    let (groups, _) = Groups::open(dir, options()).expect("open the log");
+    let log = key.map_or_else(|| groups.default_log(), |key| groups.get(key)).expect("get it");
+    for index in log.first_log_index()..log.next_log_index() {
+        assert_eq!(log.at(index).expect("read the entry").payload, payload(index));
+    }
+    log
+}
+
+fn selector(key: Option<u64>) -> String {
+    key.map_or(String::new(), |key| format!(" --group {key}"))
+}
+
+#[test]
+fn a_log_without_terms_is_cut_back_to_the_damaged_batch() {
+    for key in [None, Some(7)] {
+        let home = written(key, |log| append(log, 0, 200));
+        let home = home.path();
+        damage(&home.join("n1"), &payload(190), Fault::ZeroedPage);
+        tool(home, &format!("recover n1{} --output NEW", selector(key)));
+        apply(home, &format!("repair n1{}", selector(key)));
+        for log in [open(&home.join("NEW"), None), open(&home.join("n1"), key)] {
+            assert!((182..=190).contains(&log.next_log_index()), "{key:?}: {log:?}");
+            assert_eq!((log.data_loss(), log.maybe_lost()), (Some(DataLoss::SyncedData), Some(1)));
+        }
+    }
+}
+
+#[test]
+fn entries_that_a_lost_batch_has_replaced_are_neither_continued_nor_committed() {
+    let replaced = |index| hardlog::Entry::new(index, 0, payload(1000 + index));
+    let home = written(None, |log| {
+        append(log, 0, 20);
+        log.save_commit(5).expect("commit");
+        // The second entry fills the page in which the next batch starts.
+        let padded = hardlog::Entry::new(20, 0, vec![1; 5000]);
+        log.write(Batch::new().trim_tail(19).append([replaced(19), padded])).expect("write");
+        append(log, 0, 30);
+        log.save_commit(30).expect("commit");
+    });
+    let dir = home.path().join("n1");
+    damage(&dir, &payload(1019), Fault::ZeroedPage);
+    apply(home.path(), "repair n1");
+    let log = open(&dir, None);
+    assert!((12..=21).contains(&log.next_log_index()), "{log:?}");
+    assert!(log.hard_state().commit <= 5 && log.data_loss() >= Some(DataLoss::SyncedData));
+}
+
+#[test]
+fn the_plan_offers_a_trim_that_keeps_the_entries_after_the_damage() {
+    for (key, term) in [(None, 0), (None, 1), (Some(7), 0), (Some(7), 1)] {
+        for fault in [Fault::FlippedBit, Fault::ZeroedPage] {
+            let home = written(key, |log| {
+                log.save_vote(term, 1).expect("save the vote");
+                append(log, term, 200);
+            });
+            let home = home.path();
+            damage(&home.join("n1"), &payload(50), fault);
+            let plan = text(&tool(home, &format!("repair n1{}", selector(key))).stdout);
+            let trim = plan.lines().find_map(|line| line.trim().strip_prefix("wal-tool trim"));
+            apply(home, &format!("trim{}", trim.unwrap_or_else(|| panic!("{plan}"))));
+            let log = open(&home.join("n1"), key);
+            let first = log.first_log_index();
+            assert!((51..=61).contains(&first) && log.next_log_index() == 201, "{log:?}");
+            assert_eq!(log.id_at(first - 1).ok(), Some(EntryId::new(first - 1, term)));
+        }
+    }
+}
+
+#[test]
+fn a_trim_that_leaves_the_damage_or_needs_a_lost_id_is_refused() {
+    let home = written(None, |log| {
+        append(log, 1, 200);
+        log.save_commit(200).expect("commit");
+    });
+    damage(&home.path().join("n1"), &payload(50), Fault::ZeroedPage);
+    for (before, why) in [(20, "repair it first"), (51, "is lost")] {
+        let refused = tool(home.path(), &format!("trim n1 --before {before}"));
+        assert!(code(&refused) == 6 && text(&refused.stderr).contains(why), "{refused:?}");
+    }
+}
+
+#[test]
+fn one_plan_cuts_all_damaged_groups() {
+    let home = set_up(&[]);
+    let (home, dir) = (home.path(), home.path().join("n1"));
+    let groups = Groups::create(&dir, options()).expect("create the log");
+    let mut logs = groups.add_all(1..=7).expect("add the groups");
+    for last in 1..=20 {
+        logs.iter_mut().for_each(|log| append(log, 1, last));
+    }
+    drop(logs);
+    groups.close().expect("close cleanly");
+    // Each call damages the next group's copy.
+    (0..6).for_each(|_| damage(&dir, &payload(10), Fault::FlippedBit));
+
+    assert!(text(&tool(home, "verify n1").stdout).contains("    wal-tool repair n1\n"));
+    let plan = text(&tool(home, "repair n1").stdout);
+    assert!(plan.contains("LOST  6 groups (1..6)") && plan.contains("-loss 0..\n"), "{plan}");
+    apply(home, "repair n1");
+    for key in 1..=7 {
+        let log = open(&dir, Some(key));
+        let expected = if key < 7 { (10, Some(DataLoss::SyncedData)) } else { (21, None) };
+        assert_eq!((log.next_log_index(), log.data_loss()), expected);
+    }
+}
+
+#[test]
+fn no_advice_cuts_the_key_values_of_a_region() {
+    let home = set_up(&[]);
+    let (home, dir) = (home.path(), home.path().join("n1"));
+    let mut config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
+    config.batch_compression_threshold = ReadableSize(0);
+    let engine = Engine::open(config.clone()).expect("open the engine");
+    for (key, value) in (0..50).map(|key| (key, u64::from(key))).chain([(5, 500)]) {
+        let mut batch = LogBatch::default();
+        batch.put(7, vec![key], payload(value).into()).expect("add the put");
+        engine.write(&mut batch, true).expect("write the batch");
+    }
+    drop(engine);
+    damage(&dir, &payload(5), Fault::FlippedBit);
+
+    let advice = text(&tool(home, "verify n1").stdout);
+    assert!(advice.contains("    hardlog-resolve n1\n"), "{advice}");
+    apply(home, "repair n1");
+    let engine = Engine::open(config).expect("open the engine");
+    for key in 0..50 {
+        let expected = payload(if key == 5 { 500 } else { key.into() });
+        assert_eq!(engine.get(7, &[key]), Some(expected.into()));
+    }
+}
+
+/// The adapter resets a new log to index 0, and then appends the first membership.
+#[test]
+fn entry_zero_of_openraft_is_restored_or_reported_as_lost() {
+    let write = |log: &mut Log| {
+        log.write(Batch::new().reset(0, None)).expect("reset the log");
+        append(log, 0, 0);
+        // Entry 1 starts in another page.
+        log.save_meta(3, Class::Ordered, &[0; 4000]).expect("save the slot");
+        log.save_meta(1, Class::Promise, &[1, 1, 1]).expect("save the vote");
+        append(log, 1, 30);
+        let committed = [30, 1, 0].map(u64::to_le_bytes).concat();
+        log.save_meta(2, Class::Ordered, &committed).expect("save the slot");
+    };
+    let (home, replica) = (written(None, write), written(None, write));
+    let (home, dir) = (home.path(), home.path().join("n1"));
+    fs::rename(replica.path().join("n1"), home.join("n2")).expect("move the replica");
+    let dump = succeed(home, "dump n1 --kind reset --format ndjson");
+    let row: serde_json::Value =
+        serde_json::from_str(dump.lines().next().expect("a row")).expect("parse the JSON");
+    let reset = usize::try_from(row["offset"].as_u64().expect("an offset")).expect("it is small");
+    let path = dir.join(hardlog::layout::segment_name(1));
+    let mut bytes = fs::read(&path).expect("read the segment");
+    bytes[reset..reset + 300].fill(0);
+    fs::write(path, bytes).expect("write the segment");
+
+    assert!(text(&tool(home, "repair n1").stdout).contains("LOST  entries 0..30"));
+    apply(home, "repair n1 --from-replica n2");
+    let log = open(&dir, None);
+    assert_eq!((log.first_log_index(), log.next_log_index()), (0, 31));
+}
