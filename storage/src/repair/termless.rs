@@ -43,11 +43,18 @@ pub(super) fn identified_payloads(
 /// it was after them.
 pub(super) fn has_lost_batches(local: LogSource<'_>, replica: LogSource<'_>, index: Index) -> bool {
     let newest = local.log.lost_in.max(local.log.indexed_loss_in);
-    let segments = newest.and_then(|id| segment_in_both(local, replica, id));
-    segments.is_some_and(|(ours, theirs)| {
-        let mut starts = [local, replica].into_iter().filter_map(|log| start_of(log, index));
-        ours.end <= theirs.end && starts.all(|start| start.segment <= ours.header.id)
-    })
+    let Some(id) = newest.or(local.store.lost_segments.last().copied()) else { return false };
+    // If the file is lost, its successor still records its salt and its length.
+    let mut records = local.store.segments.iter().filter_map(|it| it.header.predecessor);
+    let is_named =
+        records.find(|it| it.id == id).zip(replica.segment(id)).is_some_and(|(it, theirs)| {
+            (it.salt, local.log_id()) == (theirs.header.salt, replica.log_id())
+                && it.sealed_len <= theirs.end
+        });
+    let is_held =
+        segment_in_both(local, replica, id).is_some_and(|(ours, theirs)| ours.end <= theirs.end);
+    let mut starts = [local, replica].into_iter().filter_map(|log| start_of(log, index));
+    (is_named || is_held) && starts.all(|start| start.segment <= id)
 }
 
 /// Returns those of `indexes`, the corrupt payloads of the batch at `site`, whose copies in the replica

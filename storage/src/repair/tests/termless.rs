@@ -180,6 +180,18 @@ fn a_backup_is_accepted_if_the_lost_batch_replaced_the_only_entry_that_both_have
 }
 
 #[test]
+fn a_backup_restores_a_lost_segment_that_held_all_entries() {
+    let (fs, mut log, (file, _)) = two_batches(1, "ours", 30);
+    log.rotate_now().unwrap();
+    log.close().unwrap();
+    let backup = fs.kill_image();
+    fs.remove_file(Dir::Root, &file);
+    let request = RepairOptions { replica: Some(&backup), ..RepairOptions::default() };
+    repair(&fs, request.for_group(None));
+    assert_eq!(open(&fs, None).at(35).unwrap().payload, "ours".repeat(100));
+}
+
+#[test]
 fn a_backup_restores_a_lost_batch_that_the_index_file_describes() {
     let (fs, mut log, (file, offset)) = two_batches(1, "ours", 30);
     log.rotate_now().unwrap();
