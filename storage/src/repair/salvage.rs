@@ -220,12 +220,7 @@ impl AssessedLog {
 
     /// Returns `None` unless this is a log of the openraft adapter.
     pub(super) fn openraft_slots(&self, codec: &Codec, store_id: LogId) -> Option<OpenraftSlots> {
-        let log_id = store_id.of_group(self.number);
-        let state = &self.ledger.state;
-        OpenraftSlots::detect(state.hard_state, |key| {
-            let slot = state.slots.get(&key)?;
-            Some((slot.class, slot.decode(codec, log_id, key).ok()?))
-        })
+        openraft_slots(&self.ledger.state, codec, store_id.of_group(self.number))
     }
 
     /// Marks entry 0 as missing if the openraft adapter's reset of a new log to that index is lost.
@@ -241,6 +236,15 @@ impl AssessedLog {
     /// Uses the openraft adapter's committed id in place of the commit index that its log lacks. The
     /// slot outlives an entry that an earlier repair has dropped, so the log must not contradict it.
     fn apply_committed_slot(&mut self, codec: &Codec, store_id: LogId) {
+        // The latest id may be that of a lost entry, which confirms nothing.
+        if let Some(slot) = self.ledger.slot_before_gap.clone() {
+            let mut earlier = self.ledger.state.clone();
+            earlier.set_slot(OpenraftSlots::COMMITTED, slot);
+            let slots = openraft_slots(&earlier, codec, store_id.of_group(self.number));
+            if let Some(id) = slots.and_then(|slots| slots.committed) {
+                self.ledger.confirm_through(id);
+            }
+        }
         let committed = self.openraft_slots(codec, store_id).and_then(|slots| slots.committed);
         if let Some(id) = committed.filter(|id| self.ledger.may_have_held(*id)) {
             self.ledger.confirm_through(id);
@@ -266,6 +270,13 @@ impl AssessedLog {
             self.ledger.edit(&[Change::Trim(first + 1, Some(id))]);
         }
     }
+}
+
+fn openraft_slots(state: &LogState, codec: &Codec, log_id: LogId) -> Option<OpenraftSlots> {
+    OpenraftSlots::detect(state.hard_state, |key| {
+        let slot = state.slots.get(&key)?;
+        Some((slot.class, slot.decode(codec, log_id, key).ok()?))
+    })
 }
 
 impl LogSource<'_> {

@@ -86,6 +86,25 @@ fn damage_that_the_snapshot_covers_costs_no_later_entry() {
 }
 
 #[test]
+fn the_id_that_openraft_had_committed_before_the_damage_confirms_its_entries() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.save_meta(1, Class::Promise, &[1][..]).unwrap();
+    let commit = |log: &mut Log, index: u64, term| {
+        log.save_meta(2, Class::Ordered, &[index, term, 0].map(u64::to_le_bytes).concat()).unwrap();
+    };
+    append_ten(&mut log);
+    commit(&mut log, 8, 1);
+    let (file, offset) = position(&log);
+    log.append_commands(2, ["lost"; 3]).unwrap();
+    commit(&mut log, 12, 2);
+    log.close().unwrap();
+    fs.flip_bit(Dir::Root, &file, offset + 20, 3);
+    repair(&fs, RepairOptions::default().for_group(None));
+    assert_eq!(open(&fs, None).last_log_index(), Some(8));
+}
+
+#[test]
 fn a_selected_group_with_a_corrupt_payload_is_cut_before_it() {
     let fs = SimFs::new(1);
     let (_groups, mut log) = create(&fs, Some(7));
