@@ -11,8 +11,6 @@ use crate::{fs::SyncPoint, hard_state::data_loss::InheritedLoss};
 pub(crate) struct OpenArguments {
     /// Set by a repair, which leaves it to a later open to record the loss of a backup copy.
     pub(crate) keeps_backup_marker: bool,
-    /// Leaves the length of the rewrite pool to the application, whose options determine it.
-    pub(crate) keeps_rewrite_pool: bool,
     /// See [`Options::keep_digests`].
     pub(crate) keeps_digests: bool,
     /// Whether an open fails if the marked snapshot is missing.
@@ -25,7 +23,6 @@ impl Default for OpenArguments {
     fn default() -> Self {
         Self {
             keeps_backup_marker: false,
-            keeps_rewrite_pool: false,
             keeps_digests: false,
             needs_snapshot: true,
             inherited_losses: BTreeMap::new(),

@@ -136,9 +136,6 @@ impl SpaceReserve {
     /// The length of a pool with which a pass can rewrite all segments after `added` more bytes of
     /// entries, whatever is trimmed by then.
     pub(super) fn pool_target(&self, stream: &Stream, layout: Layout, added: u64) -> u64 {
-        if stream.options.open_arguments.keeps_rewrite_pool {
-            return self.ballast.pool_len().max(self.ballast.rename_len());
-        }
         let mut pass = Pass::new(layout);
         let fits =
             stream.offsets().end() + added <= layout.long_segment_len() || stream.grows_for(added);
