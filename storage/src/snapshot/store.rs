@@ -313,13 +313,15 @@ impl SnapshotStore {
     #[doc(hidden)]
     pub fn keep_only_marked(&self, index_min: Index) -> Result<usize> {
         let owner = self.files.owner.get().and_then(Weak::upgrade);
-        let marked = owner.and_then(|owner| owner.proven_mark(self.group, index_min));
+        let proven_mark = || owner.as_ref()?.proven_mark(self.group, index_min);
+        let marked = proven_mark();
         let oldest = self.listing()?.into_keys().next();
         let Some(marked) = marked.filter(|id| oldest.is_some_and(|it| it.index < id.index)) else {
             return Ok(0);
         };
         self.verify(marked)?;
-        self.remove_older(marked, 1)
+        // A hold or a backup may have begun meanwhile.
+        if proven_mark() == Some(marked) { self.remove_older(marked, 1) } else { Ok(0) }
     }
 
     /// The file length of the newest snapshot, or 0 if there is none or that is unknown.
