@@ -9,7 +9,7 @@ use hardlog::{
     repair::{Refusal, RepairError, RepairOptions},
 };
 use hardlog_effort::payloads::Payloads;
-use hardlog_tests::{files, repair::repair};
+use hardlog_tests::{evidence, files, repair::repair};
 
 /// An entry without a term. Those of all leaders have the same CRC.
 fn entry(index: u64, leader: u64) -> Entry {
@@ -129,5 +129,29 @@ fn a_replica_that_differs_in_one_committed_entry_supplies_no_snapshot() {
             Err(RepairError::Refused(Refusal::ReplicaConflicts { index: 20, .. }))
         );
         assert!(is_refused, "{key:?} {term}: {foreign:?}");
+    }
+}
+
+/// The slot stands for an application that keeps its commit index there.
+#[test]
+fn replaced_entries_without_terms_do_not_return_beside_a_later_slot() {
+    for changes_slot in [false, true] {
+        let fs = SimFs::new(1);
+        let options = Options::new().background(false);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        log.append_commands(0, ["old"; 20]).unwrap();
+        log.sync().unwrap();
+        let new = (10..=20).map(|index| Entry::new(index, 0, "new"));
+        log.write(Batch::new().trim_tail(10).append(new)).unwrap();
+        log.sync().unwrap();
+        let newest = evidence::segments(&fs).pop().unwrap();
+        let replacing = newest.headers.iter().rfind(|it| !it.marker).unwrap().at as u64;
+        if changes_slot {
+            log.save_meta(1, Class::Ordered, b"commit 20").unwrap();
+        }
+        log.close().unwrap();
+        fs.flip_bit(Dir::Root, &newest.name, replacing + 20, 0);
+        let plan = hardlog::repair::plan(&fs, &RepairOptions::default()).unwrap();
+        assert_eq!(plan.after, Some((1, if changes_slot { 1 } else { 21 })));
     }
 }

@@ -34,11 +34,10 @@ pub(crate) use self::range::{EntryLocation, EntryRange, EntryStatus, Origin};
 use crate::{
     assess::site::Site,
     batch::{
-        Slot,
         change::{AppendedRun, Change},
+        slots::Slots,
         state::LogState,
     },
-    clients::openraft::OpenraftSlots,
     entry::{EntryId, Index, Term},
     layout::SegmentId,
 };
@@ -73,8 +72,8 @@ pub(crate) struct Ledger {
     /// The commit index that the log had when the replay reached the first gap, or `None` if there
     /// was no gap.
     pub(crate) commit_before_gap: Option<Index>,
-    /// The slot with openraft's committed id at the first gap, which stands for the commit index.
-    pub(crate) slot_before_gap: Option<Slot>,
+    /// The metadata slots at the first gap.
+    pub(crate) slots_before_gap: Slots,
     /// The log had no entry when the replay reached a gap, which may have moved its start.
     pub(crate) was_empty_at_gap: bool,
     /// The lowest index from which the log was truncated after a gap.
@@ -422,7 +421,7 @@ impl Ledger {
         self.start_new_range = true;
         if self.commit_before_gap.is_none() {
             self.commit_before_gap = Some(self.state.hard_state.commit);
-            self.slot_before_gap = self.state.slots.get(&OpenraftSlots::COMMITTED).cloned();
+            self.slots_before_gap = self.state.slots.clone();
         }
     }
 

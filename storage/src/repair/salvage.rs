@@ -237,7 +237,7 @@ impl AssessedLog {
     /// slot outlives an entry that an earlier repair has dropped, so the log must not contradict it.
     fn apply_committed_slot(&mut self, codec: &Codec, store_id: LogId) {
         // The latest id may be that of a lost entry, which confirms nothing.
-        if let Some(slot) = self.ledger.slot_before_gap.clone() {
+        if let Some(slot) = self.ledger.slots_before_gap.get(&OpenraftSlots::COMMITTED).cloned() {
             let mut earlier = self.ledger.state.clone();
             earlier.set_slot(OpenraftSlots::COMMITTED, slot);
             let slots = openraft_slots(&earlier, codec, store_id.of_group(self.number));

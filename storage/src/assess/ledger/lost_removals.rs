@@ -41,7 +41,10 @@ impl Ledger {
         // A later snapshot may be of the history that replaced them.
         let follows =
             |id: EntryId| id.index < from && (gap.marked == Some(id) || from > self.state.first);
-        if self.id(last)?.term > 0 || !self.state.mark.is_none_or(|mark| follows(mark.id)) {
+        // So may a later slot, in which the application could have committed their replacements.
+        let is_outdated = self.state.slots != self.slots_before_gap
+            || self.state.mark.is_some_and(|mark| !follows(mark.id));
+        if self.id(last)?.term > 0 || is_outdated {
             return None;
         }
         self.suspects.iter_mut().for_each(|suspect| suspect.low = suspect.low.max(last + 1));
