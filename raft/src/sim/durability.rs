@@ -62,6 +62,8 @@ impl DurabilityTracker {
             Call::Create => self.forget(&key),
             // An abandoned successor is never renamed, even if it cannot be deleted.
             Call::Unlink if !step.failed || step.dir == Dir::Tmp => self.forget(&key),
+            // An open corrects a flipped bit without a sync, and then copies or syncs that batch.
+            Call::Write if step.len == 1 => {}
             Call::Write => self.written(step, key),
             Call::Sync if step.failed => {
                 self.failed.insert(key.clone());

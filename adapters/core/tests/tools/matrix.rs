@@ -210,7 +210,8 @@ fn assert_checks_agree(disk: &SimFs, full: &VerifyReport) {
 }
 
 /// Returns the last entry that must survive `fault` without a replica: one whose batch precedes the
-/// damage. With terms, it must also have been committed by then.
+/// damage, and that was committed by then. The client without terms has no commit index, and changes a
+/// slot in each batch, so that a repair cannot safely keep its entries.
 fn last_before<C: Client>(intact: &SimFs, (dir, name, fault): &(Dir, String, Fault)) -> Index {
     let at = match *fault {
         Fault::Truncated(at) | Fault::ZeroedPage(at) | Fault::FlippedBit(at) => at,
@@ -223,7 +224,7 @@ fn last_before<C: Client>(intact: &SimFs, (dir, name, fault): &(Dir, String, Fau
         LiveItem::Entry(it) if (&segment_name(it.segment), it.offset) <= (name, at) => {
             // This batch may be the damaged one. The commit index lags by at most 3 entries.
             let before = it.id.index.saturating_sub(1);
-            last = if it.id.term == 0 { before } else { before.saturating_sub(3).min(COMMITTED) };
+            last = if it.id.term == 0 { 0 } else { before.saturating_sub(3).min(COMMITTED) };
             ControlFlow::Continue(())
         }
         _ => ControlFlow::Break(()),
