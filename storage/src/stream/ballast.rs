@@ -133,6 +133,17 @@ impl Ballast {
     /// and its votes do not depend on that growth.
     pub(crate) fn sync_standby(&mut self) {
         let has_grown = self.standby.iter_mut().try_fold(false, |any, it| Ok(it.sync()? || any));
+        self.sync_names(has_grown);
+    }
+
+    /// Like [`Self::sync_standby`], for the space that a pass has moved to the pool. No power cut
+    /// brings back the segments that had it.
+    pub(crate) fn sync_pool(&mut self) {
+        let has_grown = self.pool.sync();
+        self.sync_names(has_grown);
+    }
+
+    fn sync_names(&self, has_grown: io::Result<bool>) {
         // DURABILITY: the names of new files.
         let synced = has_grown.and_then(|it| if it { self.fs.sync_dir(Dir::Tmp) } else { Ok(()) });
         if let Err(e) = synced {

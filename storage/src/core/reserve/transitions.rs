@@ -150,6 +150,7 @@ impl SpaceReserve {
         self.full.advice = advice;
         self.full.probed_free = None;
         self.claimed_len = 0;
+        self.ballast.sync_pool();
         self.pass_count += 1;
         self.was_pass_held = result == Err(Obstacle::Hold);
         self.assess_waiters(stream);
