@@ -194,8 +194,7 @@ impl NodeProcess {
         boot: &Boot,
         machine: Box<dyn StateMachine>,
     ) -> Result<Self, Error> {
-        let NodeParams { id, policy, .. } = params;
-        let applied = boot.applied;
+        let (id, policy, applied) = (params.id, params.policy, boot.applied);
         let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let inbox = Arc::new(Inbox::new(u64::MAX));
         let (snapshot_trigger, jobs) = params.snapshot_trigger();
