@@ -74,8 +74,6 @@ pub(crate) struct Ledger {
     pub(crate) commit_before_gap: Option<Index>,
     /// The metadata slots at the first gap.
     pub(crate) slots_before_gap: Slots,
-    /// The log had no entry when the replay reached a gap, which may have moved its start.
-    pub(crate) was_empty_at_gap: bool,
     /// The lowest index from which the log was truncated after a gap.
     pub(crate) replaced_from: Option<Index>,
     /// The gap in which entries that turn out to be missing were lost.
@@ -416,7 +414,6 @@ impl Ledger {
     /// Records that batches were lost, but makes no entry suspect. The caller learns from an index
     /// file which entries they appended or replaced, and passes those to [`Self::mark_missing`].
     pub(crate) fn add_indexed_gap(&mut self) {
-        self.was_empty_at_gap |= self.ranges.is_empty();
         self.is_end_lost = true;
         self.start_new_range = true;
         if self.commit_before_gap.is_none() {

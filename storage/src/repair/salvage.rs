@@ -26,7 +26,7 @@ use crate::{
     segment::{header::BATCHES_OFFSET, segment_path},
     snapshot::{
         SnapshotReader,
-        continuity::{Continuation, Tags, leaves_gap},
+        continuity::{Continuation, leaves_gap},
     },
 };
 
@@ -74,7 +74,6 @@ pub(crate) fn extend(
             log.confirm_latest_leader();
         }
         log.drop_invalid_slots(&store.codec, store.log_id, newest.id)?;
-        log.expect_entry_zero();
         log.apply_committed_slot(&store.codec, store.log_id);
     }
     store.adopt_snapshot(fs, names)?;
@@ -221,16 +220,6 @@ impl AssessedLog {
     /// Returns `None` unless this is a log of the openraft adapter.
     pub(super) fn openraft_slots(&self, codec: &Codec, store_id: LogId) -> Option<OpenraftSlots> {
         openraft_slots(&self.ledger.state, codec, store_id.of_group(self.number))
-    }
-
-    /// Marks entry 0 as missing if the openraft adapter's reset of a new log to that index is lost.
-    /// A purge of the entry would have recorded its id.
-    fn expect_entry_zero(&mut self) {
-        let ledger = &mut self.ledger;
-        let is_unexplained = ledger.state.first == 1 && ledger.state.prev.is_none();
-        if is_unexplained && ledger.was_empty_at_gap && ledger.tags() == Tags::Leaders {
-            ledger.lower_start_to(0);
-        }
     }
 
     /// Uses the openraft adapter's committed id in place of the commit index that its log lacks. The

@@ -2,13 +2,13 @@
 
 use std::{fs, path::Path};
 
-use hardlog::{Batch, Class, DataLoss, EntryId, Groups, Log, Options};
+use hardlog::{Batch, DataLoss, EntryId, Groups, Log, Options};
 use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
 
 use crate::{
     code,
     drills::{apply, set_up},
-    keys::{succeed, tree},
+    keys::tree,
     text, tool,
 };
 
@@ -191,35 +191,4 @@ fn no_advice_cuts_the_key_values_of_a_region() {
         let expected = payload(if key == 5 { 500 } else { key.into() });
         assert_eq!(engine.get(7, &[key]), Some(expected.into()));
     }
-}
-
-/// The adapter resets a new log to index 0, and then appends the first membership.
-#[test]
-fn entry_zero_of_openraft_is_restored_or_reported_as_lost() {
-    let write = |log: &mut Log| {
-        log.write(Batch::new().reset(0, None)).expect("reset the log");
-        append(log, 0, 0);
-        // Entry 1 starts in another page.
-        log.save_meta(3, Class::Ordered, &[0; 4000]).expect("save the slot");
-        log.save_meta(1, Class::Promise, &[1, 1, 1]).expect("save the vote");
-        append(log, 1, 30);
-        let committed = [30, 1, 0].map(u64::to_le_bytes).concat();
-        log.save_meta(2, Class::Ordered, &committed).expect("save the slot");
-    };
-    let (home, replica) = (written(None, write), written(None, write));
-    let (home, dir) = (home.path(), home.path().join("n1"));
-    fs::rename(replica.path().join("n1"), home.join("n2")).expect("move the replica");
-    let dump = succeed(home, "dump n1 --kind reset --format ndjson");
-    let row: serde_json::Value =
-        serde_json::from_str(dump.lines().next().expect("a row")).expect("parse the JSON");
-    let reset = usize::try_from(row["offset"].as_u64().expect("an offset")).expect("it is small");
-    let path = dir.join(hardlog::layout::segment_name(1));
-    let mut bytes = fs::read(&path).expect("read the segment");
-    bytes[reset..reset + 300].fill(0);
-    fs::write(path, bytes).expect("write the segment");
-
-    assert!(text(&tool(home, "repair n1").stdout).contains("LOST  entries 0..30"));
-    apply(home, "repair n1 --from-replica n2");
-    let log = open(&dir, None);
-    assert_eq!((log.first_log_index(), log.next_log_index()), (0, 31));
 }
