@@ -136,9 +136,9 @@ impl Ballast {
         self.sync_names(has_grown);
     }
 
-    /// Like [`Self::sync_standby`], for the space that a pass has moved to the pool. No power cut
-    /// brings back the segments that had it.
+    /// Like [`Self::sync_standby`], for the space that a pass has moved to the pool.
     pub(crate) fn sync_pool(&mut self) {
+        // DURABILITY: no power cut brings back the deleted segments that had this space.
         let has_grown = self.pool.sync();
         self.sync_names(has_grown);
     }
