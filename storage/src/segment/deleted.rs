@@ -85,10 +85,11 @@ impl Segment {
     }
 }
 
-/// Opens a segment of an earlier open, unless its payloads may still be mapped. No new handle would
-/// show that.
+/// Opens a segment of an earlier open, unless its payloads may still be mapped. Only on Linux would
+/// a new handle show that.
 fn open_earlier(fs: &dyn Fs, options: &Options, name: &str) -> Option<Arc<dyn File>> {
-    let may_be_mapped = options.read_mode == ReadMode::Mapped || map::exists();
+    let may_be_mapped =
+        options.read_mode == ReadMode::Mapped || (!cfg!(target_os = "linux") && map::exists());
     if may_be_mapped { None } else { fs.open(Dir::Root, name, Access::ReadWrite).ok() }
 }
 

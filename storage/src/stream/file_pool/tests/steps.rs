@@ -143,13 +143,14 @@ fn readers_of_a_closed_log_find_no_damage_after_a_later_deletion() {
     entries.next().unwrap().unwrap();
     log.close().unwrap();
     let fs = crate::fs::DiskFs::new(dir.path().join("log"));
-    let open = || fs.open(Dir::Root, &segment_name(2), Access::ReadWrite).unwrap();
+    let open = || fs.open(Dir::Tmp, "mapped", Access::ReadWrite).unwrap();
     trim(&mut Log::open(dir.path().join("log"), large_options()).unwrap().0);
     assert!(entries.filter_map(Result::err).all(|error| error.is_not_found()));
 
+    fs.create(Dir::Tmp, "mapped").unwrap().allocate(4096).unwrap();
     // The first handle stands for another process.
     let (mapped, file) = (open().map().unwrap(), open());
-    fs.unlink(Dir::Root, &segment_name(2)).unwrap();
+    fs.unlink(Dir::Tmp, "mapped").unwrap();
     assert!(!file.is_deleted().unwrap());
     drop(mapped);
     // A process that another test starts can briefly inherit the lock.
