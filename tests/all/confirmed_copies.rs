@@ -132,7 +132,7 @@ fn a_replica_that_differs_in_one_committed_entry_supplies_no_snapshot() {
     }
 }
 
-/// The slot stands for an application that keeps its commit index there.
+/// The application in this test keeps its commit index in a slot.
 #[test]
 fn replaced_entries_without_terms_do_not_return_beside_a_later_slot() {
     for changes_slot in [false, true] {

@@ -163,7 +163,7 @@ pub(crate) struct AssessedSegment {
     /// The sealed length according to the successor or, if that is lost, the index file.
     pub(crate) sealed_len: Option<u64>,
     /// What an open would correct in the newest segment. The assessment describes the result, so
-    /// whoever reads the file again must apply them.
+    /// a later read of the file must apply these corrections.
     pub(crate) corrections: Vec<Correction>,
     /// The segment has no damage and is consistent with the segments before it.
     pub(crate) is_intact: bool,

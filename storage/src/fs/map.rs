@@ -115,7 +115,8 @@ pub(super) fn map(file: &File, maps: &Maps) -> io::Result<Option<Bytes>> {
     // The engine maps only files that it has sealed or renamed into place, and unlinking leaves the
     // mapped inode intact. It shortens a segment only beyond the sealed length, where no reader
     // looks. It overwrites or empties a file only if it holds the only handle and no mapping of that
-    // remains. A later open, which cannot see this mapping, only unlinks the file (see
+    // remains. A later open never overwrites the file. On Linux, the lock above keeps it from
+    // emptying the file; elsewhere, only its read mode or a mapping in its own process does (see
     // `stream::file_pool` and `segment::deleted`). The directory lock excludes other writers.
     let map = unsafe { Mmap::map(file) }?;
     let mapped = Mapped { map, _counted: Maps::clone(maps), _reservation: reservation };

@@ -81,7 +81,7 @@ fn a_deleted_segment_is_shortened_only_if_nothing_uses_it() {
     }
 }
 
-/// The handles stand for a backup or an export that is stuck.
+/// The open handles simulate a backup or an export that is stuck.
 #[test]
 fn open_files_of_another_process_do_not_fill_the_promised_space() {
     for (group_count, reuse_files) in [(0, 0), (0, 2), (4, 0), (4, 2)] {
@@ -148,7 +148,7 @@ fn readers_of_a_closed_log_find_no_damage_after_a_later_deletion() {
     assert!(entries.filter_map(Result::err).all(|error| error.is_not_found()));
 
     fs.create(Dir::Tmp, "mapped").unwrap().allocate(4096).unwrap();
-    // The first handle stands for another process.
+    // The first handle simulates another process.
     let (mapped, file) = (open().map().unwrap(), open());
     fs.unlink(Dir::Tmp, "mapped").unwrap();
     assert!(!file.is_deleted().unwrap());
