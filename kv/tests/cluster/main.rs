@@ -22,6 +22,7 @@ mod rescue;
 mod restore;
 mod rng;
 mod status;
+mod stored;
 mod syncs;
 mod tls;
 mod trace;

@@ -14,10 +14,12 @@
 //! `HARDLOG_REQUIRE_PROGRAMS=1`, tests outside `tests/all` fail if a program is missing.
 
 pub mod payloads;
+mod releases;
 mod temp_dir;
 
 use std::{env, fmt::Debug, str::FromStr};
 
+pub use releases::unpack_releases;
 pub use temp_dir::low_latency_temp_dir;
 
 const EFFORT: &str = "HARDLOG_TEST_EFFORT";

@@ -27,6 +27,7 @@ mod samples;
 mod schema;
 mod single_file;
 mod snapshot;
+mod stored;
 mod transfer;
 mod values;
 

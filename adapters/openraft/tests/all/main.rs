@@ -28,6 +28,7 @@ mod simulation_0_10;
 mod simulation_0_9;
 mod single_faults;
 mod stalls;
+mod stored;
 mod suite_0_10;
 mod suite_0_9;
 #[path = "../../../core/tests/tools/mod.rs"]

@@ -19,6 +19,7 @@ mod matrix;
 mod model;
 mod single_faults;
 mod space;
+mod stored;
 #[path = "../../../core/tests/tools/mod.rs"]
 mod tools;
 mod values;

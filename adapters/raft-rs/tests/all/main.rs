@@ -28,6 +28,7 @@ mod shared;
 mod simulation;
 mod single_faults;
 mod snapshots;
+mod stored;
 #[path = "../../../core/tests/tools/mod.rs"]
 mod tools;
 mod unsynced;
