@@ -141,8 +141,7 @@ impl SnapshotChunk {
     ///                0          8         16
     ///   offer.meta   │ 8 × 0xff │ file id │ the snapshot's own metadata …
     /// ```
-    /// The id is part of the metadata because the fields of a chunk are public API. Earlier releases
-    /// would reject it, so the transport removes it for them.
+    /// The id is part of the metadata because the fields of a chunk are public API.
     pub(crate) fn with_file_id(mut self, id: u64) -> Self {
         self.offer.meta = [&FILE_ID_MAGIC[..], &id.to_le_bytes(), &self.offer.meta].concat().into();
         self
@@ -161,11 +160,6 @@ impl SnapshotChunk {
     /// The offer from which the receiver creates its file.
     pub(crate) fn offer_without_file_id(&self) -> SnapshotOffer {
         SnapshotOffer { meta: self.meta(), ..self.offer }
-    }
-
-    /// Makes the chunk readable for an earlier release.
-    pub(crate) fn remove_file_id(&mut self) {
-        self.offer.meta = self.meta();
     }
 }
 

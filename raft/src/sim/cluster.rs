@@ -76,7 +76,7 @@ pub struct Setting {
     pub size: u64,
     /// The Raft configuration.
     pub config: Config,
-    /// How nodes handle power cuts, slow disks and large state, unless they run an earlier release.
+    /// How nodes handle power cuts, slow disks and large state.
     pub policy: Policy,
     /// The options of each node's log.
     pub options: Options,
@@ -91,8 +91,6 @@ pub struct Setting {
     pub rates: (u64, u64),
     /// Whether nodes reject peers whose disk was wiped or rolled back.
     pub identity_checks: bool,
-    /// The probability, in thousandths, that a node starts with protocol version 3.
-    pub old_nodes: u64,
     /// Whether nodes repair their logs from peers.
     pub heals: bool,
     /// A planted bug: a lost tail is not persisted, so only the first process knows of it.
@@ -158,7 +156,6 @@ impl Setting {
             snapshots_kept: None,
             rates: (1000, 1000),
             identity_checks: true,
-            old_nodes: 0,
             heals: false,
             forgets_losses: false,
             patient_bug: None,

@@ -313,7 +313,6 @@ impl Plan {
     fn losses(mut self, rng: &mut Rng) -> Self {
         self.setting.size = if chance(rng, 800) { 3 } else { 5 };
         self.setting.restart_after = (10_000, 600_000);
-        self.setting.old_nodes = 0;
         self.habits.clients = 1 + rng.next_u64() % 3;
         self.churn = Churn::Any;
         self.kinds = vec![Kind::LostEnd, Kind::LostEnd, Kind::Leader, Kind::Leader, Kind::Leader];
@@ -327,7 +326,6 @@ impl Plan {
     /// that restart while they reach only some peers.
     fn rollbacks(mut self, bug: NumbersBug) -> Self {
         self.setting.size = 3;
-        self.setting.old_nodes = 0;
         self.setting.restart_after = (10_000, 100_000);
         if bug == NumbersBug::ToldEarly {
             self.setting.numbers_every = 1;
@@ -348,7 +346,6 @@ impl Plan {
     fn gaps(mut self, rng: &mut Rng) -> Self {
         self.setting.size = if chance(rng, 800) { 3 } else { 5 };
         self.setting.restart_after = (10_000, 400_000);
-        self.setting.old_nodes = 0;
         self.habits.clients = 3 + rng.next_u64() % 4;
         self.churn = Churn::Any;
         self.kinds = vec![Kind::Gap; 6];
@@ -476,7 +473,6 @@ fn setting(rng: &mut Rng, bug: Option<Bug>) -> Setting {
         snapshots_kept: None,
         rates: if chance(rng, 500) { (1000, 1000) } else { (800, 1250) },
         identity_checks: true,
-        old_nodes: [0, 0, 300][rng.below(3)],
         heals: false,
         forgets_losses: bug == Some(Bug::LossForgotten),
         patient_bug: match bug {

@@ -374,10 +374,6 @@ impl NodeProcess {
         self.driver.on_arriving(from);
     }
 
-    pub(super) fn assume_arriving(&mut self, at: NodeId) {
-        self.driver.assume_arriving(at);
-    }
-
     /// The part of the status that the driver fills in.
     pub(super) fn status(&self) -> Status {
         let mut status = Status::new(self.core().id());

@@ -121,7 +121,6 @@ fn params(disk: &SimFs, heals: bool, abstain: bool) -> NodeParams {
         policy: Policy::default(),
         options: options().create_if_missing(true).on_damage(on_damage),
         heals,
-        ignores_identity: false,
         believes_slots: false,
         disk: disk.clone(),
         staging: SimFs::new(0),

@@ -95,7 +95,7 @@ impl Node {
     fn send(&mut self, to: &mut Self, offset: u64, is_repair: bool) -> Option<u64> {
         let mut chunk = self.chunk(to.id, offset, is_repair);
         if !self.sends_file_ids {
-            chunk.remove_file_id();
+            chunk.offer = chunk.offer_without_file_id();
         }
         match to.work(TransferTask::Received { from: self.id, chunk, is_repair }) {
             Report::ChunkStored { offset, .. } => Some(offset),

@@ -58,8 +58,7 @@ pub(super) struct Facts {
     pub(super) is_at_stored_address: bool,
     /// Another peer has also claimed that this node was wiped.
     pub(super) has_second_witness: bool,
-    /// Only one side has a commit, or only one has an identity and they are not both members. An
-    /// earlier release does not say.
+    /// Only one side has a commit, or only one has an identity and they are not both members.
     pub(super) histories_differ: bool,
 }
 

@@ -5,7 +5,7 @@
 //!
 //! A node whose disk was wiped or rolled back has forgotten its votes and acknowledgements. A wipe
 //! changes its log id, so peers that knew the node reject it. A rollback is detected with the
-//! counters that peers store (see `rollback`). Version 3 nodes have no counters, so for them we
+//! counters that peers store (see `rollback`). Until we have a counter for a peer, we
 //! compare the incarnation, which grows each time the log is opened. Peers persist all of these.
 //! `decision` says when such a claim ends a node. It is then usually recorded, because members added
 //! later would not know the node's history and would accept it.
@@ -29,7 +29,7 @@ use super::{
     decision::{Access, Claim, Cluster, Decision, Facts, decide, may_record},
     frame::invalid_data,
     greeting::{Greeting, SenderStatus},
-    hello::{Hello, SUPPORTS_V4, VERSION, VERSION_3, Verdict},
+    hello::{Hello, SUPPORTS_V4, VERSION, VERSION_3, Verdict, too_old},
     notice::Notice,
     repair_server::{RequestHandler, ResponseHandler},
 };
@@ -88,26 +88,25 @@ impl Default for PeerContext {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerInfo {
     pub(super) incarnation: u64,
-    pub(super) supports_v4: bool,
-    pub(super) reads_file_ids: bool,
     pub(super) access: Access,
 }
 
 /// The messages of one handshake, as one side sees them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Exchange {
-    /// The peer's hello, with the negotiated version and the peer's verdict on this node.
+    /// The peer's hello, with its verdict on this node.
     pub(crate) hello: Hello,
     /// This node has opened the connection.
     pub(crate) has_dialled: bool,
     /// This node's greeting, even if the handshake ended before it was sent.
     pub(crate) sent: Greeting,
+    /// `None` if the peer has refused this node as a stranger.
     pub(crate) received: Option<Greeting>,
 }
 
 impl Exchange {
     fn status(&self) -> Option<SenderStatus> {
-        self.received?.status
+        Some(self.received?.status)
     }
 }
 
@@ -231,20 +230,14 @@ impl Handshaker {
         self.peers().admission.known.contains(&peer)
     }
 
-    /// Builds this node's hello for node `to`, with the given protocol `version`.
-    pub(crate) fn hello(
-        &self,
-        version: u16,
-        to: NodeId,
-        purpose: impl Into<Purpose>,
-        verdict: Verdict,
-    ) -> Hello {
+    /// Builds this node's hello for node `to`.
+    pub(crate) fn hello(&self, to: NodeId, purpose: impl Into<Purpose>, verdict: Verdict) -> Hello {
         let Self { cluster, id: from, log_id, incarnation, .. } = *self;
         let purpose = purpose.into();
-        Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict }
+        Hello { version: VERSION, cluster, from, to, log_id, incarnation, purpose, verdict }
     }
 
-    /// Decides whether to accept the sender of `hello`, whose version must be the negotiated one.
+    /// Decides whether to accept the sender of `hello`.
     pub(crate) fn check_hello(&self, hello: &Hello) -> Verdict {
         if hello.cluster != self.cluster {
             return Verdict::Cluster;
@@ -255,7 +248,7 @@ impl Handshaker {
         // Accidentally starting a copy of a directory raises the incarnation that peers have seen,
         // which would lock out the original. The counters do not have this flaw, so they replace
         // the incarnation check once we have one for the peer.
-        let has_counter = hello.version >= VERSION && self.counters.knows(hello.from);
+        let has_counter = self.counters.knows(hello.from);
         let mut peers = self.peers();
         if hello.from == self.id || !peers.admits(hello.from) {
             return Verdict::Stranger;
@@ -287,9 +280,8 @@ impl Handshaker {
             rejects_your_log: verdict == Verdict::Log,
             dialled_stored_address: dialled
                 .is_some_and(|address| admission.addresses.get(&peer) == Some(&address)),
-            reads_file_ids: true,
         };
-        Greeting { counters, founding: Some(founding), status: Some(status) }
+        Greeting { counters, founding, status }
     }
 
     /// Completes the handshake with a peer whose hello has passed [`Self::check_hello`], and carries
@@ -337,7 +329,7 @@ impl Handshaker {
         // used to reject this peer from now on.
         if let Some(received) = exchange.received {
             self.counters.on_peer_counter(peer, received.counters.own);
-            received.founding.into_iter().for_each(|founding| self.learn_origin(founding));
+            self.learn_origin(received.founding);
         }
         if let Some(identity) = exchange.status().and_then(|status| status.history.identity) {
             (self.on_report)(Report::IdentityLearned(identity));
@@ -349,8 +341,7 @@ impl Handshaker {
 
     /// Reports what one side lacks, whether or not the peer is recorded.
     fn report_missing_history(&self, exchange: &Exchange, is_founder: bool) {
-        let founding = exchange.received.and_then(|greeting| greeting.founding);
-        if is_founder && founding.is_some_and(|founding| founding.has_no_members) {
+        if is_founder && exchange.received.is_some_and(|peer| peer.founding.has_no_members) {
             (self.on_report)(Report::FounderWithoutMembers);
         }
         // Only a leader opens this channel, and its snapshot replaces the entry with the identity.
@@ -394,7 +385,7 @@ impl Handshaker {
         purpose: Purpose,
         address: SocketAddr,
     ) -> io::Result<PeerInfo> {
-        self.hello(VERSION_3, to, purpose, SUPPORTS_V4).write(stream)?;
+        Hello { version: VERSION_3, ..self.hello(to, purpose, SUPPORTS_V4) }.write(stream)?;
         let hello = Hello::read(stream)?;
         if matches!(hello.verdict, Verdict::Cluster | Verdict::Node | Verdict::Certificate) {
             return Err(GreetingError::Rejected(to, hello.verdict).into());
@@ -405,66 +396,56 @@ impl Handshaker {
                 hello.from
             )));
         }
-        let supports_v4 = hello.version >= VERSION;
+        if hello.version < VERSION {
+            return Err(too_old(to));
+        }
         let verdict = self.check_hello(&hello);
         let sent = self.greeting(to, verdict, Some(address));
         let mut received = None;
         match (verdict, hello.verdict) {
-            _ if !supports_v4 => {}
             (Verdict::Welcome, Verdict::Welcome) => {
                 stream.write_all(&sent.encode())?;
-                received = Some(Greeting::read(stream)?);
+                received = Some(Greeting::read(stream, to)?);
             }
-            // An earlier release closes the connection instead.
             (Verdict::Welcome, Verdict::Log | Verdict::Incarnation) => {
-                received = Greeting::read(stream).ok()
+                received = Some(Greeting::read(stream, to)?);
             }
-            (Verdict::Log, Verdict::Welcome) => send_rejection(stream, sent),
+            // Tell the acceptor that its log is rejected, because it may never dial this node.
+            (Verdict::Log, Verdict::Welcome) if Greeting::read(stream, to).is_ok() => {
+                let _repeated_with_the_next_connection = stream.write_all(&sent.encode());
+            }
             _ => {}
         }
         refusal(verdict, to)?;
         self.finish_connection(&Exchange { hello, has_dialled: true, sent, received })
     }
 
-    /// Performs the acceptor's side of the handshake. Returns the peer's hello, with `version` set
-    /// to the negotiated version.
+    /// Performs the acceptor's side of the handshake. Returns the peer's hello.
     pub(super) fn accept(&self, stream: &mut Box<dyn Wire>) -> io::Result<(Hello, PeerInfo)> {
         let received = Hello::read(stream)?;
-        let version = if received.verdict == SUPPORTS_V4 { VERSION } else { VERSION_3 };
-        let hello = Hello { version, verdict: Verdict::Welcome, ..received };
+        if received.verdict != SUPPORTS_V4 {
+            return Err(too_old(received.from));
+        }
+        let hello = Hello { verdict: Verdict::Welcome, ..received };
         // Authenticate first, so that an unproven identity is never admitted.
         let verdict = match stream.is(hello.from, self.cluster) {
             true => self.check_hello(&hello),
             false => Verdict::Certificate,
         };
-        self.hello(version, hello.from, hello.purpose, verdict).write(stream)?;
+        self.hello(hello.from, hello.purpose, verdict).write(stream)?;
         let sent = self.greeting(hello.from, verdict, None);
-        let greets = version >= VERSION
-            && matches!(verdict, Verdict::Welcome | Verdict::Log | Verdict::Incarnation);
+        let greets = matches!(verdict, Verdict::Welcome | Verdict::Log | Verdict::Incarnation);
         let written = if greets { stream.write_all(&sent.encode()) } else { Ok(()) };
         refusal(verdict, hello.from)?;
         written?;
-        let received = greets.then(|| Greeting::read(stream)).transpose()?;
+        let received = Some(Greeting::read(stream, hello.from)?);
         let peer =
             self.finish_connection(&Exchange { hello, has_dialled: false, sent, received })?;
         Ok((hello, peer))
     }
 
     fn finish_connection(&self, exchange: &Exchange) -> io::Result<PeerInfo> {
-        Ok(PeerInfo {
-            incarnation: exchange.hello.incarnation,
-            supports_v4: exchange.hello.version >= VERSION,
-            reads_file_ids: exchange.status().is_some_and(|status| status.reads_file_ids),
-            access: self.finish(exchange)?,
-        })
-    }
-}
-
-/// Tells an acceptor that its log is rejected, because it may never dial this node. An earlier
-/// release gets no greeting, since it would take that for an acceptance.
-fn send_rejection(stream: &mut Box<dyn Wire>, greeting: Greeting) {
-    if Greeting::read(stream).is_ok_and(|received| received.status.is_some()) {
-        let _repeated_with_the_next_connection = stream.write_all(&greeting.encode());
+        Ok(PeerInfo { incarnation: exchange.hello.incarnation, access: self.finish(exchange)? })
     }
 }
 

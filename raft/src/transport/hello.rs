@@ -9,12 +9,9 @@
 //! A hello has 62 bytes and is little-endian. The checksum covers all preceding bytes. The magic
 //! and the version have the same offsets in every protocol version.
 //!
-//! 0.1.0 at `8a02f55` supports only version 3 and closes connections that start with another
-//! version. It ignores the verdict field of the initiator's hello, provided that the value is
-//! valid. Every node therefore initiates with version 3, and signals support for version 4 by
-//! setting that field to [`SUPPORTS_V4`]. An acceptor that also supports version 4 replies with it.
-//! The two then exchange a greeting (`greeting`), and may send notices (`notice`) and repair
-//! requests (`repair`). The versions are otherwise identical.
+//! The protocol has version 4, but an initiator's hello carries version 3 and the verdict
+//! [`SUPPORTS_V4`], because 0.1.7 sends and expects that. The acceptor replies with version 4. The
+//! two then exchange a greeting (`greeting`).
 
 use std::io::{self, Read, Write};
 
@@ -26,11 +23,11 @@ use crate::message::NodeId;
 /// The protocol version, which covers the handshake, the framing and the codec.
 pub const VERSION: u16 = 4;
 
-/// The version of every initiator's hello, and the only one that 0.1.0 at `8a02f55` supports.
-pub(crate) const VERSION_3: u16 = 3;
+/// The version of every initiator's hello.
+pub(super) const VERSION_3: u16 = 3;
 
 /// The value of the verdict field with which an initiator signals support for version 4. It has
-/// nothing to do with certificates: the value only has to be one that 0.1.0 at `8a02f55` accepts.
+/// nothing to do with certificates.
 pub(super) const SUPPORTS_V4: Verdict = Verdict::Certificate;
 
 const MAGIC: &[u8; 6] = b"hlraft";
@@ -167,6 +164,14 @@ impl Hello {
     }
 }
 
+/// The error for a peer whose hello or greeting is that of a release before 0.1.7.
+pub(super) fn too_old(peer: NodeId) -> io::Error {
+    invalid_data(format!(
+        "rejected node {peer}: it runs release 0.1.6 or earlier, whose protocol this release does \
+         not support. Upgrade through 0.1.7: run it on every node before you start a later release"
+    ))
+}
+
 fn number(hello: &[u8; LEN], at: usize) -> u64 {
     let mut number = [0; 8];
     number.copy_from_slice(&hello[at..at + 8]);
@@ -197,16 +202,13 @@ impl PassingHello {
         Ok(Self { bytes, from: number(&bytes, 16), to: number(&bytes, 24) })
     }
 
-    /// Forwards the initiator's greeting, which precedes its first frame in version 4.
-    /// `self` must be the acceptor's reply. Does nothing if that reply selected version 3.
+    /// Forwards the initiator's greeting, which precedes its first frame. `self` must be the
+    /// acceptor's reply.
     ///
     /// # Errors
     /// Fails on an I/O error or if the greeting is malformed.
     pub fn pass_greeting(&self, from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
-        if u16::from_le_bytes([self.bytes[6], self.bytes[7]]) < VERSION {
-            return Ok(());
-        }
-        to.write_all(&Greeting::read(from)?.encode())
+        to.write_all(&Greeting::read(from, self.to)?.encode())
     }
 }
 

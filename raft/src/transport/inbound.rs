@@ -249,7 +249,7 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     let result = run_handshake(inbound, stream);
     inbound.remove_pending(number);
     let (hello, peer, mut wire) = result.inspect_err(|error| inbound.refuse(None, error))?;
-    let PeerInfo { access, reads_file_ids, .. } = peer;
+    let access = peer.access;
     let key = ConnectionKey { peer: hello.from, purpose: hello.purpose, access };
     wire.socket().finish_handshake(WRITE_TIMEOUT)?;
     if !inbound.register(key, number, wire.socket().handle()?) {
@@ -263,12 +263,9 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     }
     let ended = match hello.purpose {
         Purpose::Messages(_) => receive(inbound, &hello, access, wire, &incoming),
-        Purpose::Repair => {
-            repair_server::serve(wire, reads_file_ids, inbound.message_bytes_max, |request| {
-                (!inbound.is_stopped())
-                    .then(|| (inbound.hooks.on_repair_request)(hello.from, request))
-            })
-        }
+        Purpose::Repair => repair_server::serve(wire, inbound.message_bytes_max, |request| {
+            (!inbound.is_stopped()).then(|| (inbound.hooks.on_repair_request)(hello.from, request))
+        }),
     };
     if inbound.unregister(key, number) && is_measured {
         incoming.disconnected();

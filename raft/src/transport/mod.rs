@@ -81,7 +81,7 @@ use self::{
 #[cfg(feature = "sim")]
 pub(crate) use self::{
     handshake::{Exchange, GreetingError, Peers},
-    hello::{VERSION_3, Verdict},
+    hello::Verdict,
 };
 pub use self::{
     hello::VERSION,
@@ -143,7 +143,7 @@ impl Channel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     Messages(Channel),
-    /// Repair requests and responses. Requires protocol version 4.
+    /// Repair requests and responses.
     Repair,
 }
 
@@ -378,7 +378,7 @@ impl Transport {
         self.inbound.has_control_connection(peer)
     }
 
-    /// Queues a notice without blocking. It may be lost, and is not sent to a version 3 peer.
+    /// Queues a notice without blocking. It may be lost.
     pub(crate) fn send_notice(&self, peer: NodeId, notice: Notice) {
         if let Some(outbox) = self.outboxes.get(&(peer, Channel::Control)) {
             outbox.notice(notice);
@@ -513,7 +513,7 @@ pub fn fuzz(data: &[u8]) {
     const BYTES_MAX: u32 = 1 << 16;
     let codec = Bincode::new(u64::from(BYTES_MAX));
     let _refused = hello::Hello::read(&mut &data[..]);
-    let _refused = Greeting::read(&mut &data[..]);
+    let _refused = Greeting::read(&mut &data[..], 0);
     if let Some(notice) = Notice::decode(data) {
         let again = notice.encode().expect("a decoded notice can be encoded");
         // A state contains a set, whose ids the sender may have repeated or reordered.

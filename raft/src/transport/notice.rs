@@ -1,8 +1,8 @@
 //! Notices: hints between nodes that are not Raft messages. Losing one does not affect safety, and
 //! their information is sent again later.
 //!
-//! A notice is a frame on the control channel with a reserved frame number. Only version 4 peers
-//! receive notices. They ignore unknown kinds, so later releases can add more.
+//! A notice is a frame on the control channel with a reserved frame number. Nodes ignore unknown
+//! kinds, so later releases can add more.
 
 use std::net::SocketAddr;
 

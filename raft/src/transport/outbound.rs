@@ -26,7 +26,6 @@ use super::{
 };
 use crate::{
     codec::{Bincode, Codec},
-    message::Body,
     rollback::Connected,
 };
 
@@ -109,11 +108,8 @@ impl Sender {
         if !self.is_connected() && (self.link.channel == Channel::Control || !messages.is_empty()) {
             self.connect()?;
         }
-        let supports_probes = |open: &&mut OpenConnection| {
-            open.to.peer.supports_v4 && self.link.channel == Channel::Control
-        };
-        if self.open.as_mut().filter(supports_probes).is_some_and(|open| open.prober.start_probe())
-        {
+        let is_control = self.link.channel == Channel::Control;
+        if is_control && self.open.as_mut().is_some_and(|open| open.prober.start_probe()) {
             // Write the probe by itself, so that it is never retried on a new connection, whose
             // prober would not expect an answer.
             self.append_notice(&Notice::Probe);
@@ -124,12 +120,7 @@ impl Sender {
         for notice in notices {
             self.append_notice(&notice);
         }
-        for Numbered { number, mut message } in messages {
-            // If the frame is retried after a downgrade of the peer, that only rejects this chunk.
-            let reads_file_ids = self.open.as_ref().is_some_and(|open| open.to.peer.reads_file_ids);
-            if let (Body::Snapshot(chunk), false) = (&mut message.body, reads_file_ids) {
-                chunk.remove_file_id();
-            }
+        for Numbered { number, message } in messages {
             let codec = self.link.codec;
             if let Err(error) =
                 frame::append(&mut self.buffer, number, |to| codec.encode(&message, to))
@@ -165,7 +156,7 @@ impl Sender {
         let dialler = &self.link.dialler;
         let _expired = self.expired.take();
         let to = dialler.dial()?;
-        let sends_counters = to.peer.supports_v4 && self.link.channel == Channel::Control;
+        let sends_counters = self.link.channel == Channel::Control;
         let _connected =
             sends_counters.then(|| dialler.handshaker.counters.connected(dialler.peer));
         let address = to.address;
@@ -191,7 +182,7 @@ impl Sender {
     }
 
     fn append_notice(&mut self, notice: &Notice) {
-        if !self.open.as_ref().is_some_and(|open| open.to.peer.supports_v4) {
+        if self.open.is_none() {
             return;
         }
         let Some(bytes) = notice.encode() else { return };

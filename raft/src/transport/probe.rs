@@ -9,7 +9,7 @@
 //!   platform and through proxies. The other channels send no probes, because on a slow link a
 //!   probe would queue after megabytes of data.
 //! - On Linux, `TCP_USER_TIMEOUT` closes any connection whose data stays unacknowledged. This also
-//!   covers a single dead channel, and peers of earlier releases, which ignore probes.
+//!   covers a single dead channel.
 
 use std::{
     io,

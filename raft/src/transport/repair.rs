@@ -4,8 +4,8 @@
 //!   node ── send ────────▶ worker thread ── request ──▶ peer's connection thread ─▶ disk
 //!   node ◀─ on_response ── (validates)   ◀─ response ──
 //! ```
-//! The first request opens the connection, which requires protocol version 4 and is closed when
-//! idle. It uses the same frames as messages, and a response has the frame number of its request.
+//! The first request opens the connection, which is closed when idle. It uses the same frames as
+//! messages, and a response has the frame number of its request.
 //! At most one request is in flight, which bounds memory to one response per peer. The server reads
 //! its disk on the connection's thread. A response that does not match the request closes the
 //! connection.
@@ -158,9 +158,6 @@ impl RequestWorker {
 
     fn connect(&self, shared: &Mutex<SharedSocket>) -> io::Result<Connection> {
         let mut connection = self.dialler.dial()?;
-        if !connection.peer.supports_v4 {
-            return Err(io::Error::other("the peer's version does not support repair requests"));
-        }
         let socket = connection.wire.socket();
         socket.set_response_timeout(RESPONSE_TIMEOUT)?;
         let mut shared = lock(shared);

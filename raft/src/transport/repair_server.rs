@@ -27,11 +27,9 @@ pub(super) fn write(wire: &mut Box<dyn Wire>, number: u64, bytes: &[u8]) -> io::
     wire.flush()
 }
 
-/// Serves requests until the connection closes or the handler returns `None`. `reads_file_ids` is
-/// whether the peer accepts a snapshot chunk with the id of its file.
+/// Serves requests until the connection closes or the handler returns `None`.
 pub(super) fn serve(
     mut wire: Box<dyn Wire>,
-    reads_file_ids: bool,
     bytes_max: u32,
     mut handler: impl FnMut(RepairRequest) -> Option<RepairResponse>,
 ) -> io::Result<()> {
@@ -40,10 +38,7 @@ pub(super) fn serve(
         let request = RepairRequest::decode(&body);
         let request =
             request.ok_or_else(|| frame::invalid_data("invalid repair request".to_owned()))?;
-        let Some(mut response) = handler(request) else { return Ok(()) };
-        if let (RepairData::Snapshot(chunk), false) = (&mut response.data, reads_file_ids) {
-            chunk.remove_file_id();
-        }
+        let Some(response) = handler(request) else { return Ok(()) };
         let nothing = RepairResponse { commit: response.commit, data: RepairData::Nothing };
         let bytes = response.encode(u64::from(bytes_max)).or_else(|| {
             tracing::warn!("repair response exceeds the message size limit; sending an empty one");

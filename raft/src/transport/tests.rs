@@ -10,18 +10,20 @@ use std::{
 use hardlog::{Entry, EntryId};
 
 use self::ports::listener;
-use super::*;
+use super::{
+    hello::{Hello, SUPPORTS_V4, VERSION_3, Verdict},
+    *,
+};
 use crate::{tasks::Report, trace::Tracer};
 
 mod dead_connections;
-mod file_ids;
 mod hostile;
+mod old_peers;
 pub(crate) mod ports;
 mod reconnect;
 mod repair;
 #[cfg(feature = "tls")]
 mod tls;
-mod version_3;
 
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -44,6 +46,36 @@ fn start(settings: &Settings, listener: TcpListener) -> (Transport, Receiver<Mes
     let (sender, receiver) = channel();
     let deliver = Arc::new(move |message| sender.send(message).is_ok());
     (Transport::start(settings, listener, deliver).unwrap(), receiver)
+}
+
+/// The hello with which node `from` opens a connection.
+fn opening_hello(from: NodeId, to: NodeId, purpose: Purpose) -> Hello {
+    let Settings { cluster, log_id, incarnation, .. } = settings(from, &BTreeMap::new());
+    let (version, verdict) = (VERSION_3, SUPPORTS_V4);
+    Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict }
+}
+
+/// Opens a connection with `hello`, and completes the handshake.
+fn connect(address: SocketAddr, hello: Hello) -> TcpStream {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(WAIT)).unwrap();
+    hello.write(&mut stream).unwrap();
+    assert_eq!(Hello::read(&mut stream).unwrap().verdict, Verdict::Welcome);
+    stream.write_all(&Greeting::default().encode()).unwrap();
+    Greeting::read(&mut stream, hello.to).unwrap();
+    stream
+}
+
+/// Replies to an accepted connection as node `of`, and exchanges greetings as `verdict` requires.
+fn answer(mut stream: TcpStream, of: &Settings, verdict: Verdict) -> (TcpStream, Hello) {
+    let hello = Hello::read(&mut stream).unwrap();
+    let own = opening_hello(of.id, hello.from, hello.purpose);
+    Hello { version: VERSION, log_id: of.log_id, verdict, ..own }.write(&mut stream).unwrap();
+    if verdict == Verdict::Welcome {
+        Greeting::read(&mut stream, hello.from).unwrap();
+    }
+    let _closed_by_a_rejection = stream.write_all(&Greeting::default().encode());
+    (stream, hello)
 }
 
 /// An address that is not a loopback one, but can reach nothing except `listener`.

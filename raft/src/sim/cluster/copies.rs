@@ -21,7 +21,6 @@ use crate::{
         watch::End,
     },
     trace::{EventKind, Tracer},
-    transport::VERSION,
 };
 
 /// The number of ticks for which a clone runs.
@@ -115,9 +114,7 @@ impl SimCluster {
         self.peers_matching(id, |other, log| {
             let counters = RollbackCounters::of(log, CounterConfig::default());
             let heard = counters.map_or(0, |counters| counters.exchange_for(id).heard);
-            let both_exchange_counters =
-                !self.hosts[&id].uses_protocol_3 && !self.hosts[&other].uses_protocol_3;
-            both_exchange_counters && heard > old.exchange_for(other).own
+            heard > old.exchange_for(other).own
         })
     }
 
@@ -148,7 +145,7 @@ impl SimCluster {
     pub(in crate::sim) fn start_clone(&mut self, id: NodeId) {
         let seed = self.rng.next_u64();
         let fresh = chance(&mut self.rng, 500);
-        let healthy = |host: &&Host| can_be_copied(host) && !host.damaged && !host.uses_protocol_3;
+        let healthy = |host: &&Host| can_be_copied(host) && !host.damaged;
         let Some(host) = self.hosts.get(&id).filter(healthy) else { return };
         let disk = match &host.backup {
             Some(backup) if !fresh => backup.kill_image(),
@@ -176,10 +173,10 @@ impl SimCluster {
         let mut connected = Vec::new();
         for (other, host) in &self.hosts {
             let Some(process) = host.process.as_ref().filter(|_| !host.paused) else { continue };
-            if *other == id || host.uses_protocol_3 || !self.are_linked(id, *other) {
+            if *other == id || !self.are_linked(id, *other) {
                 continue;
             }
-            if perform_handshake(&clone.handshaker, &process.handshaker, VERSION, true).is_some() {
+            if perform_handshake(&clone.handshaker, &process.handshaker, true).is_some() {
                 return; // The peer rejects the outdated clone, which stops.
             }
             connected.push(clone.handshaker.counters.connected(*other));

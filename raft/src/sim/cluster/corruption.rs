@@ -115,7 +115,7 @@ impl SimCluster {
             in_force.into_iter().chain(next).map(Membership::leave_joint).collect();
         self.hosts.iter().any(|(other, host)| {
             let stays = *other != id && Some(*other) != lost && self.is_reliable(*other);
-            let can_serve = !host.uses_protocol_3 && !host.corrupt_entries.contains(&entry);
+            let can_serve = !host.corrupt_entries.contains(&entry);
             stays
                 && can_serve
                 && self.checks.holds(*other, entry)
@@ -151,11 +151,10 @@ impl SimCluster {
     }
 }
 
-/// Returns whether a node supports repair and has a fully synced disk without other faults.
+/// Returns whether a node knows a peer and has a fully synced disk without other faults.
 fn can_corrupt(host: &Host) -> bool {
     let synced = host.process.as_ref().is_some_and(|process| !process.wants_sync());
-    let can_repair = !host.uses_protocol_3 && host.knows_a_peer();
-    synced && can_repair && !host.disk_had_faults() && !host.retired && !host.full
+    synced && host.knows_a_peer() && !host.disk_had_faults() && !host.retired && !host.full
 }
 
 /// Returns the file, offset and length of every copy of the payloads. A batch may have been written

@@ -175,7 +175,6 @@ impl SimCluster {
             self.round(id);
             self.check_stalled_leader(id);
             self.report_arriving(ProcessId { node: id, generation });
-            self.assume_arrivals(id);
         }
         self.schedule(next, Event::Tick(id, generation));
     }

@@ -12,7 +12,7 @@ use super::{Host, SimCluster};
 use crate::{
     message::{Body, Message, NodeId},
     sim::{process::ProcessId, watch::violation},
-    transport::{Channel, Exchange, GreetingError, Handshaker, VERSION, VERSION_3, Verdict},
+    transport::{Channel, Exchange, GreetingError, Handshaker, Verdict},
 };
 
 /// A failed handshake: the rejected node, and the reason.
@@ -27,27 +27,25 @@ pub(super) struct Rejection {
 pub(super) fn perform_handshake(
     one: &Handshaker,
     other: &Handshaker,
-    version: u16,
     reports_verdict: bool,
 ) -> Option<Rejection> {
-    open_channel(Channel::Control, [one, other], version, reports_verdict)
+    open_channel(Channel::Control, [one, other], reports_verdict)
 }
 
 fn open_channel(
     channel: Channel,
     [one, other]: [&Handshaker; 2],
-    version: u16,
     reports_verdict: bool,
 ) -> Option<Rejection> {
-    let hello = |from: &Handshaker, to| from.hello(version, to, channel, Verdict::Welcome);
+    let hello = |from: &Handshaker, to| from.hello(to, channel, Verdict::Welcome);
     // The initiator sends its hello first, and receives none if it is rejected.
     for (receiver, sender) in [(other, one), (one, other)] {
         let verdict = receiver.check_hello(&hello(sender, receiver.id));
         if verdict != Verdict::Welcome {
             // A real node learns of the rejection at the latest when it initiates a connection.
-            let reply = receiver.hello(version, sender.id, channel, verdict);
+            let reply = receiver.hello(sender.id, channel, verdict);
             if reports_verdict && sender.check_hello(&reply) == Verdict::Welcome {
-                let greets = version >= VERSION && verdict != Verdict::Stranger;
+                let greets = verdict != Verdict::Stranger;
                 let _rejected = sender.finish(&Exchange {
                     hello: reply,
                     has_dialled: true,
@@ -66,7 +64,7 @@ fn open_channel(
             hello: hello(peer, own.id),
             has_dialled: own.id == one.id,
             sent,
-            received: (version >= VERSION).then_some(received),
+            received: Some(received),
         });
         Some(match result.err()? {
             GreetingError::Rejected(_, verdict) => {
@@ -115,8 +113,7 @@ impl SimCluster {
         if a.generation != generation || a.is_frozen() || b.is_frozen() {
             return false;
         }
-        let version = if a.uses_protocol_3 || b.uses_protocol_3 { VERSION_3 } else { VERSION };
-        let refused = perform_handshake(one, other, version, self.setting.identity_checks);
+        let refused = perform_handshake(one, other, self.setting.identity_checks);
         let accepted = refused.is_none() || !self.setting.identity_checks;
         let connected = (one.counters.connected(to), other.counters.connected(from));
         let receiver = ProcessId { node: to, generation: b.generation };
@@ -124,7 +121,7 @@ impl SimCluster {
         for (id, key, connected) in both {
             if let Some(host) = self.hosts.get_mut(&id) {
                 host.handshakes.insert(key, accepted);
-                if accepted && version >= VERSION {
+                if accepted {
                     host.connected.insert(key.node, connected);
                 }
             }
@@ -145,12 +142,7 @@ impl SimCluster {
 
     /// A snapshot has a connection of its own, whose handshake supplies the identity of the cluster.
     pub(super) fn open_snapshot_channel(&self, message: &Message) {
-        let handshaker = |id| {
-            self.hosts
-                .get(&id)
-                .filter(|host| !host.uses_protocol_3 && !host.is_frozen())?
-                .handshaker()
-        };
+        let handshaker = |id| self.hosts.get(&id).filter(|host| !host.is_frozen())?.handshaker();
         if matches!(message.body, Body::Snapshot(_))
             && let (Some(sender), Some(receiver)) =
                 (handshaker(message.from), handshaker(message.to))
@@ -159,7 +151,7 @@ impl SimCluster {
                 .as_ref()
                 .is_some_and(|process| process.core().cluster_identity().is_none())
         {
-            open_channel(Channel::Snapshot, [sender, receiver], VERSION, false);
+            open_channel(Channel::Snapshot, [sender, receiver], false);
         }
     }
 

@@ -116,11 +116,6 @@ pub(in crate::sim) struct Host {
     pub(in crate::sim) rejected_by_peer: bool,
     /// An earlier copy of the disk.
     pub(in crate::sim) backup: Option<SimFs>,
-    /// Whether the node uses protocol version 3, which has no repair from peers, until its upgrade.
-    pub(in crate::sim) uses_protocol_3: bool,
-    /// Whether the node behaves like either earlier release: it votes despite `maybe_lost` and
-    /// exchanges no peer states.
-    pub(in crate::sim) is_earlier_release: bool,
     /// Whether the node started without a membership, to be added later.
     pub(in crate::sim) joining: bool,
     /// Whether the node has been shut down permanently.
@@ -179,8 +174,6 @@ impl Host {
             known_by: BTreeSet::new(),
             rejected_by_peer: false,
             backup: None,
-            uses_protocol_3: false,
-            is_earlier_release: false,
             joining,
             retired: false,
             stays_down: false,

@@ -30,9 +30,8 @@ const END_BYTES: u64 = 4096;
 impl SimCluster {
     /// Returns the host if it can be given damage that needs recovery mode.
     fn host_that_can_recover(&self, id: NodeId) -> Option<&Host> {
-        let old = self.hosts.values().any(|host| host.uses_protocol_3);
         let host = self.expendable_host(id).filter(|host| host.knows_a_peer() && !host.full)?;
-        (self.setting.heals && !old).then_some(host)
+        self.setting.heals.then_some(host)
     }
 
     /// Corrupts all snapshots of a node, and restarts it. Sometimes its log is truncated too.

@@ -40,8 +40,7 @@ impl SimCluster {
         let host = self.hosts.get(&id)?;
         let is_synced = host.process.as_ref().is_some_and(|process| !process.wants_sync());
         let is_intact = !host.disk_had_faults() && host.corrupt_entries.is_empty();
-        let fits = is_synced && is_intact && !host.uses_protocol_3;
-        (fits && self.can_lose(Some(id), None)).then_some(host)
+        (is_synced && is_intact && self.can_lose(Some(id), None)).then_some(host)
     }
 
     /// Returns a copy of an expendable node's disk, and an index after its snapshot.

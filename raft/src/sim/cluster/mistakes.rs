@@ -5,7 +5,7 @@
 use hardlog::fs::sim::SimFs;
 
 use super::{SimCluster, handshake::perform_handshake};
-use crate::{message::NodeId, sim::watch::End, transport::VERSION};
+use crate::{message::NodeId, sim::watch::End};
 
 impl SimCluster {
     /// Makes a node dial the nodes of `other`, as if its settings had their addresses. Returns
@@ -17,7 +17,7 @@ impl SimCluster {
         let peers = other.hosts.iter().filter(|(peer, _)| **peer != id);
         let mut is_accepted = false;
         for peer in peers.filter_map(|(_, host)| host.handshaker()) {
-            is_accepted |= perform_handshake(own, peer, VERSION, true).is_none();
+            is_accepted |= perform_handshake(own, peer, true).is_none();
         }
         is_accepted
     }

@@ -3,11 +3,7 @@
 use hardlog::fs::sim::SimFs;
 
 use super::{Host, SimCluster};
-use crate::{
-    core::Membership,
-    message::NodeId,
-    sim::network::{between, chance},
-};
+use crate::{core::Membership, message::NodeId, sim::network::between};
 
 /// The maximum number of nodes that join in one run.
 const JOINERS_MAX: usize = 6;
@@ -34,14 +30,11 @@ impl SimCluster {
             _ => between(&mut self.rng, slow, fast),
         };
         let joining = id > self.setting.size;
-        let uses_protocol_3 = chance(&mut self.rng, self.setting.old_nodes);
         let mut host = Host::new(disk, tick * rate / 1000, joining);
         host.configured = match joining {
             true => self.checks.memberships.members_in_force().into_iter().chain([id]).collect(),
             false => (1..=self.setting.size).collect(),
         };
-        host.uses_protocol_3 = uses_protocol_3;
-        host.is_earlier_release = uses_protocol_3 || chance(&mut self.rng, self.setting.old_nodes);
         self.hosts.insert(id, host);
         id
     }

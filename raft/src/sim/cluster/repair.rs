@@ -1,6 +1,6 @@
 //! Delivers repair requests and responses.
 //!
-//! They use separate connections, and only between nodes with the newest protocol version. The
+//! They use separate connections. The
 //! requesting node retries if a message is lost.
 
 use hardlog::EntryId;

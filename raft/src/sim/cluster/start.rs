@@ -43,7 +43,6 @@ impl SimCluster {
             loss::forget(&host.disk, &self.setting.options);
         }
         host.generation += 1;
-        host.maybe_upgrade(&mut self.rng);
         self.starts += 1;
         let durability = Checks::watch_disk(&host.disk);
         let Some(params) = self.params(id, seed) else { return };
@@ -68,10 +67,9 @@ impl SimCluster {
                 abstain: host.abstains,
                 ..setting.config.clone()
             },
-            policy: host.policy(setting.policy),
+            policy: setting.policy,
             options: setting.options.clone().create_if_missing(!host.initialized),
-            heals: setting.heals && !host.uses_protocol_3,
-            ignores_identity: host.uses_protocol_3,
+            heals: setting.heals,
             believes_slots: setting.patient_bug == Some(PatientBug::SlotsBelieved),
             disk: host.disk.clone(),
             staging: host.staging.clone().unwrap_or_else(|| SimFs::new(seed)),

@@ -6,7 +6,7 @@ use hardlog::fs::{
 };
 
 use super::*;
-use crate::{Change, Member, sim::null_machine::NullStateMachine, transport::VERSION};
+use crate::{Change, Member, sim::null_machine::NullStateMachine};
 use crate::{
     call::AdminRequest,
     sim::scenario::{
@@ -182,8 +182,8 @@ fn a_second_cluster_with_the_same_ids_stops_no_node_of_either() {
         for other in (1..=4).filter(|other| *other != id) {
             let own = &process(&mut live, id).handshaker;
             let foreign = &process(&mut staging, other).handshaker;
-            assert!(handshake::perform_handshake(own, foreign, VERSION, true).is_some());
-            assert!(handshake::perform_handshake(foreign, own, VERSION, true).is_some());
+            assert!(handshake::perform_handshake(own, foreign, true).is_some());
+            assert!(handshake::perform_handshake(foreign, own, true).is_some());
         }
     }
     commit(&mut live, "after");

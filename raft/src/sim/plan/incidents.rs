@@ -137,7 +137,6 @@ impl Plan {
     fn torn_tails(&mut self, rng: &mut Rng) {
         self.setting.size = [3, 3, 3, 5, 5, 4, 2][rng.below(7)];
         self.setting.policy.maybe_lost_grace = None;
-        self.setting.old_nodes = 0;
         self.setting.restart_after = (10_000, 500_000);
         self.kinds = vec![Kind::TornTail; 3];
         self.kinds.extend([Kind::Power, Kind::Leader, Kind::Partition, Kind::Link, Kind::Clog]);

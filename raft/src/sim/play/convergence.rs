@@ -11,8 +11,7 @@ use std::sync::{
 
 use super::Run;
 use crate::{
-    core::{RoleName, quorum::Tally},
-    message::NodeId,
+    core::RoleName,
     sessions::Request,
     sim::{
         Micros,
@@ -101,18 +100,16 @@ impl Run {
             Some(process) if !process.log().faulty_entries().is_empty() => true,
             Some(process) => {
                 let is_current = process.applied() >= leading.core().commit();
-                is_current && !self.is_still_restricted(host, process, leader)
+                is_current && !self.is_still_restricted(host, process)
             }
             None => host.retired || host.stays_down || host.recovery.is_some(),
         })
     }
 
-    /// Returns whether a member has a voting restriction that `leader` can end. With protocol
-    /// version 3, a node cannot ask for the leader's last index.
-    fn is_still_restricted(&self, host: &Host, process: &NodeProcess, leader: NodeId) -> bool {
-        let can_ask = !host.uses_protocol_3 && !self.cluster.hosts[&leader].uses_protocol_3;
+    /// Returns whether a member has a voting restriction.
+    fn is_still_restricted(&self, host: &Host, process: &NodeProcess) -> bool {
         let tail_lost = host.tail_lost && !self.plan.setting.forgets_losses;
-        can_ask && (tail_lost || process.status().voting_restriction.is_some())
+        tail_lost || process.status().voting_restriction.is_some()
     }
 
     /// Turns off removed nodes, and ends an unlimited grace period if a node may never report.
@@ -127,54 +124,11 @@ impl Run {
             self.cluster.retire_non_members();
         }
         let ids = self.cluster.ids();
-        let all_report = ids
-            .iter()
-            .all(|id| self.cluster.is_reliable(*id) && !self.cluster.hosts[id].is_earlier_release);
+        let all_report = ids.iter().all(|id| self.cluster.is_reliable(*id));
         let unlimited = self.plan.setting.policy.maybe_lost_grace.is_none();
         if unlimited && !tears && !all_report {
             ids.iter().for_each(|id| self.end_grace(*id));
         }
-        for id in ids {
-            if self.waits_for_report_of_earlier_release(id) {
-                self.end_grace(id);
-            }
-        }
-    }
-
-    /// Returns whether a node's grace period is not running, because it has missed a membership
-    /// change and a voter of an earlier release cannot report that it reaches a majority.
-    fn waits_for_report_of_earlier_release(&self, id: NodeId) -> bool {
-        let hosts = &self.cluster.hosts;
-        let Some(core) = hosts[&id].process.as_ref().map(NodeProcess::core) else { return false };
-        let is_suspended = core.election_wait().is_some_and(|wait| wait.ticks_left.is_none());
-        let is_unknown_voter = |(other, host): (&NodeId, &Host)| {
-            let is_voter = |node: &NodeProcess| node.core().membership().is_voter(*other);
-            let is_unknown = host.is_earlier_release && !core.membership().is_voter(*other);
-            is_unknown && host.process.as_ref().is_some_and(is_voter)
-        };
-        let lacks_report =
-            hosts.iter().any(is_unknown_voter) || self.only_earlier_releases_reach_a_majority();
-        is_suspended && core.maybe_lost().is_some() && lacks_report
-    }
-
-    /// Returns whether the remaining nodes all run, and are a majority only in the configurations
-    /// of voters of an earlier release. The upgraded ones cannot tell that from being a minority.
-    fn only_earlier_releases_reach_a_majority(&self) -> bool {
-        let hosts = &self.cluster.hosts;
-        let remains = |host: &Host| !host.retired && !host.stays_down;
-        let answer = |id| Some(hosts.get(&id).is_some_and(remains));
-        let mut found = false;
-        for (id, host) in hosts.iter().filter(|(_, host)| remains(host)) {
-            let Some(process) = &host.process else { return false };
-            let membership = process.core().membership();
-            if membership.is_voter(*id) && membership.tally(answer) == Tally::Won {
-                if !host.is_earlier_release {
-                    return false;
-                }
-                found = true;
-            }
-        }
-        found
     }
 
     /// Permanently stops random nodes, keeping a majority of each configuration in force.
@@ -240,7 +194,7 @@ impl Run {
                     let leads = core.role() == RoleName::Leader;
                     let is_behind =
                         process.status().catching_up || !process.log().faulty_entries().is_empty();
-                    if is_behind || self.is_still_restricted(host, process, leader) {
+                    if is_behind || self.is_still_restricted(host, process) {
                         return false;
                     }
                     if !same

@@ -176,16 +176,15 @@ impl Run {
         results.reported_overload |= process.status().write_block == Some(WriteBlock::Overload);
     }
 
-    /// One follower is down. The other has a slow link, and may run an earlier release.
+    /// One follower is down. The other has a slow link.
     pub(super) fn only_follower_on_slow_link(&mut self, leader: NodeId) -> Check {
-        let is_earlier_release = chance(&mut self.cluster.rng, 500);
         let seconds = between(&mut self.cluster.rng, 15, 40);
-        self.catch_up_slowly(leader, is_earlier_release, seconds)?;
+        self.catch_up_slowly(leader, seconds)?;
         self.commit_slowly(leader, seconds)
     }
 
     /// The follower returns, and needs `seconds` for the entries that it has missed.
-    fn catch_up_slowly(&mut self, leader: NodeId, is_earlier_release: bool, seconds: u64) -> Check {
+    fn catch_up_slowly(&mut self, leader: NodeId, seconds: u64) -> Check {
         let others = self.others(leader);
         let terms = self.cluster.checks.terms_led();
         self.idle_for(SECOND / 10);
@@ -194,9 +193,6 @@ impl Run {
         self.idle_for(SECOND / 4);
         self.cluster.network.slow_uplinks.insert(leader, 2000);
         self.idle_for(SECOND);
-        self.cluster.hosts.entry(others[0]).and_modify(|host| {
-            host.is_earlier_release = is_earlier_release;
-        });
         self.stop(others[1]);
         let before = self.cluster.checks.committed();
         self.propose_counted(leader, &filler(COMMAND_BYTES), 1, &SharedResults::default());

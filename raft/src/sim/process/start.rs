@@ -18,7 +18,7 @@ use crate::{
     apply_queue::ApplyQueue,
     boot::{self, Boot},
     config::{Config, Policy},
-    core::{Core, Identity, IdentityState, Membership, View},
+    core::{Core, Identity, Membership, View},
     driver::{Driver, DriverParts},
     error::Error,
     inbox::Inbox,
@@ -48,8 +48,6 @@ pub(in crate::sim) struct NodeParams {
     pub(in crate::sim) options: Options,
     /// Whether the node repairs its log from peers.
     pub(in crate::sim) heals: bool,
-    /// The node simulates a release that knows no identity of the cluster.
-    pub(in crate::sim) ignores_identity: bool,
     /// A planted bug: after a repair, the membership comes from the slots and not from the log.
     pub(in crate::sim) believes_slots: bool,
     pub(in crate::sim) disk: SimFs,
@@ -125,11 +123,7 @@ impl NodeParams {
     fn core(&self, log: &Log, boot: &Boot) -> Core<View> {
         let voters = self.configured.iter().copied().collect();
         let identity = Identity { id: self.id, voters, seed: self.seed };
-        let mut core = boot.core(log, identity, self.config.clone());
-        if self.ignores_identity {
-            core.restore_cluster_identity(IdentityState::default());
-        }
-        core
+        boot.core(log, identity, self.config.clone())
     }
 
     fn snapshot_trigger(&self) -> (SnapshotTrigger, Receiver<SnapshotJob>) {

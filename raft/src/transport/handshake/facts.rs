@@ -10,10 +10,10 @@ use crate::transport::{
 impl Handshaker {
     pub(super) fn facts(&self, peers: &Peers, exchange: &Exchange) -> Facts {
         let peer = exchange.hello.from;
-        let founding = exchange.received.and_then(|greeting| greeting.founding);
+        let founding = exchange.received.map(|greeting| greeting.founding);
         let status = exchange.status();
         let claim = self.claim(exchange);
-        // Earlier releases do not say that they have retired, but an old copy shows in its counter.
+        // An old copy may not have retired yet, but it shows in its counter.
         let is_old_copy = exchange.received.is_some_and(|received| {
             (1..exchange.sent.counters.heard).contains(&received.counters.own)
         });
@@ -29,11 +29,7 @@ impl Handshaker {
             is_alone: shares_origin && peers.admission.members.iter().eq([&self.id]),
             is_sole_voter: shares_origin && peers.admission.voters.iter().eq([&self.id]),
             peer_is_known: peers.admission.known.contains(&peer),
-            peer_has_commit: match status {
-                Some(status) => status.history.has_commit,
-                // An earlier release says at most that it has not been added yet.
-                None => founding.is_none_or(|founding| !founding.has_no_members),
-            },
+            peer_has_commit: status.is_none_or(|status| status.history.has_commit),
             peer_is_retired: is_old_copy || status.is_some_and(|status| status.repairs_only),
             is_at_stored_address: status.is_some_and(|status| status.dialled_stored_address),
             has_second_witness: peers.witnesses.iter().any(|witness| *witness != peer),
@@ -60,16 +56,15 @@ impl Handshaker {
 }
 
 fn cluster(peers: &Peers, exchange: &Exchange, claim: Claim) -> Cluster {
-    let founding = exchange.received.and_then(|greeting| greeting.founding);
+    let founding = exchange.received.map(|greeting| greeting.founding);
     let identity = exchange.status().and_then(|status| status.history.identity);
     let identities = peers.admission.history.identity.zip(identity);
     let are_equal = identities.map(|(own, other)| own.number == other.number);
     // Log ids are random too. They keep a cluster together whose identity changed in an upgrade.
     let is_recorded = claim != Claim::Wiped && founding.is_some_and(|founding| founding.has_met);
     let have_met = is_recorded || peers.seen.contains_key(&exchange.hello.from);
-    let foundings = exchange.sent.founding.zip(founding);
     match are_equal {
-        _ if foundings.is_some_and(|(own, other)| own.conflicts_with(other)) => {
+        _ if founding.is_some_and(|other| exchange.sent.founding.conflicts_with(other)) => {
             Cluster::OtherFounders
         }
         _ if have_met => Cluster::Same,
@@ -81,14 +76,13 @@ fn cluster(peers: &Peers, exchange: &Exchange, claim: Claim) -> Cluster {
 
 /// Compares only the two greetings, so that both sides come to the same result.
 fn histories_differ(exchange: &Exchange) -> bool {
-    let Some((own, other)) = exchange.sent.status.zip(exchange.status()) else { return false };
-    let lists_receiver = |greeting: Greeting| {
-        greeting.founding.is_some_and(|founding| !founding.has_no_members && !founding.excludes_you)
-    };
+    let Some(received) = exchange.received else { return false };
+    let (own, other) = (exchange.sent.status, received.status);
+    let lists_receiver =
+        |Greeting { founding, .. }| !founding.has_no_members && !founding.excludes_you;
     // A member that an earlier release has caught up has no identity. It must take its peers', or it
     // would invent another one as leader.
-    let are_members =
-        lists_receiver(exchange.sent) && exchange.received.is_some_and(lists_receiver);
+    let are_members = lists_receiver(exchange.sent) && lists_receiver(received);
     own.history.has_commit != other.history.has_commit
         || own.history.identity.is_some() != other.history.identity.is_some() && !are_members
 }

@@ -39,33 +39,39 @@ fn node(id: NodeId, admission: Admission) -> Node {
 }
 
 impl Node {
-    fn hello(&self, version: u16, to: &Node) -> Hello {
-        self.handshaker.hello(version, to.handshaker.id, Channel::Control, Verdict::Welcome)
+    fn hello(&self, to: &Node) -> Hello {
+        self.handshaker.hello(to.handshaker.id, Channel::Control, Verdict::Welcome)
+    }
+
+    /// Records `peer` as a release without rollback counters did.
+    fn remember(&self, peer: &Node) {
+        let Handshaker { id, log_id, incarnation, .. } = peer.handshaker;
+        self.handshaker.peers().seen.insert(id, (log_id, incarnation));
     }
 
     /// This node's side of a handshake with `peer`.
     fn meet(&self, peer: &Node) -> Result<(), GreetingError> {
-        let hello = peer.hello(VERSION, self);
+        let hello = peer.hello(self);
         let received = peer.handshaker.greeting(hello.to, Verdict::Welcome, None);
-        self.finish(hello, Some(received), false).map(drop)
+        self.finish(hello, received, false).map(drop)
     }
 
     fn finish(
         &self,
         hello: Hello,
-        received: Option<Greeting>,
+        received: Greeting,
         has_dialled: bool,
     ) -> Result<Access, GreetingError> {
         assert_eq!(self.handshaker.check_hello(&hello), Verdict::Welcome);
         let sent = self.handshaker.greeting(hello.from, Verdict::Welcome, None);
-        self.handshaker.finish(&Exchange { hello, has_dialled, sent, received })
+        self.handshaker.finish(&Exchange { hello, has_dialled, sent, received: Some(received) })
     }
 
     /// Dials `peer`, which has recorded another log for this node. Returns the report, if any.
     fn dial_rejecting(&self, peer: &Node) -> Option<Report> {
-        let hello = Hello { verdict: Verdict::Log, ..peer.hello(VERSION, self) };
+        let hello = Hello { verdict: Verdict::Log, ..peer.hello(self) };
         let received = peer.handshaker.greeting(hello.to, Verdict::Log, None);
-        self.finish(hello, Some(received), true).unwrap_err();
+        self.finish(hello, received, true).unwrap_err();
         self.reports.try_recv().ok()
     }
 }
@@ -80,18 +86,15 @@ fn member(id: NodeId, members: &[NodeId], number: u64) -> Node {
 #[test]
 fn a_hello_from_a_wiped_or_rolled_back_disk_is_rejected() {
     let [one, two] = [1, 2].map(|id| node(id, Admission::only(1..=3)));
+    one.remember(&two);
     let check = |edit: &dyn Fn(&mut Hello)| {
-        let mut hello = two.hello(VERSION_3, &one);
+        let mut hello = two.hello(&one);
         edit(&mut hello);
-        let verdict = one.handshaker.check_hello(&hello);
-        if verdict == Verdict::Welcome {
-            one.finish(hello, None, false).unwrap();
-        }
-        verdict
+        one.handshaker.check_hello(&hello)
     };
     assert_eq!(check(&|_| {}), Verdict::Welcome);
     assert_eq!(check(&|hello| hello.incarnation = 6), Verdict::Welcome, "it was restarted");
-    assert_eq!(check(&|hello| hello.incarnation = 5), Verdict::Incarnation);
+    assert_eq!(check(&|hello| hello.incarnation = 4), Verdict::Incarnation);
     assert_eq!(check(&|hello| hello.log_id = LogId([9; 16])), Verdict::Log);
     assert_eq!(check(&|hello| hello.cluster = 8), Verdict::Cluster);
     assert_eq!(check(&|hello| hello.to = 3), Verdict::Node);
@@ -123,7 +126,7 @@ fn an_unknown_node_is_accepted_but_neither_recorded_nor_believed() {
 fn the_number_of_unknown_nodes_is_limited() {
     let one = node(1, admission(&[1], &[1]));
     let accepts = |id: &NodeId| {
-        let hello = node(*id, Admission::default()).hello(VERSION, &one);
+        let hello = node(*id, Admission::default()).hello(&one);
         one.handshaker.check_hello(&hello) == Verdict::Welcome
     };
     assert_eq!((2..200).filter(accepts).count(), MEMBERS_MAX);
@@ -155,7 +158,7 @@ fn nodes_with_different_founders_refuse_each_other() {
 fn nodes_with_different_founders_that_met_under_an_earlier_release_keep_talking() {
     let one = node(1, admission(&[1], &[1, 2]));
     let two = node(2, admission(&[1, 2], &[1, 2]));
-    one.finish(two.hello(VERSION_3, &one), None, false).unwrap();
+    one.remember(&two);
     assert_eq!((two.meet(&one), one.meet(&two)), (Ok(()), Ok(())));
     let joiner = node(3, admission(&[], &[1, 2, 3]));
     assert_eq!((joiner.meet(&one), joiner.meet(&two)), (Ok(()), Ok(())));
@@ -235,7 +238,7 @@ fn one_node_with_wrong_peers_does_not_stop_a_cluster_of_one() {
     let is_stopped_by = |id| {
         let peer = member(id, &[1, 2, 3], 9);
         let received = peer.handshaker.greeting(1, Verdict::Log, None);
-        one.finish(peer.hello(VERSION, &one), Some(received), false).unwrap_err();
+        one.finish(peer.hello(&one), received, false).unwrap_err();
         matches!(one.reports.try_recv(), Ok(Report::Displaced { .. }))
     };
     assert_eq!([2, 2, 3].map(is_stopped_by), [false, false, true]);
@@ -247,20 +250,20 @@ fn different_identities_separate_nodes_unless_they_met_before_an_upgrade() {
     let two = member(2, &[1, 2], 9);
     assert_eq!(one.meet(&two), Err(GreetingError::OtherIdentity(2)));
     assert!(one.reports.try_recv().is_err());
-    two.finish(one.hello(VERSION_3, &two), None, false).unwrap();
+    two.remember(&one);
     one.meet(&two).unwrap();
     assert!(matches!(one.reports.try_recv(), Ok(Report::IdentityLearned(it)) if it.number == 9));
 }
 
 #[test]
-fn a_retired_copy_of_an_earlier_release_is_recognized_by_its_counter() {
+fn an_old_copy_is_recognized_by_its_counter() {
     let one = member(1, &[1, 2], 8);
     one.handshaker.on_peer_counter(2, 9);
-    let hello = member(2, &[1, 2], 8).hello(VERSION, &one);
+    let two = member(2, &[1, 2], 8);
     for (own, access) in [(8, Access::RepairsOnly), (9, Access::Full), (0, Access::Full)] {
-        let mut received = Greeting::default();
+        let mut received = two.handshaker.greeting(1, Verdict::Welcome, None);
         received.counters.own = own;
-        assert_eq!(one.finish(hello, Some(received), true), Ok(access));
+        assert_eq!(one.finish(two.hello(&one), received, true), Ok(access));
     }
 }
 
@@ -287,9 +290,9 @@ fn a_joining_node_takes_the_identity_only_from_the_sender_of_a_snapshot() {
     let joiner = node(4, admission(&[], &[]));
     let leader = member(1, &[1, 4], 8);
     for channel in [Channel::Control, Channel::Log, Channel::Snapshot] {
-        let hello = leader.handshaker.hello(VERSION, 4, channel, Verdict::Welcome);
+        let hello = leader.handshaker.hello(4, channel, Verdict::Welcome);
         let received = leader.handshaker.greeting(4, Verdict::Welcome, None);
-        joiner.finish(hello, Some(received), false).unwrap();
+        joiner.finish(hello, received, false).unwrap();
         let is_learned = matches!(joiner.reports.try_recv(), Ok(Report::IdentityLearned(_)));
         assert_eq!(is_learned, channel == Channel::Snapshot, "{channel:?}");
     }
@@ -329,7 +332,7 @@ fn the_wiped_founder_of_a_rescued_cluster_stops_when_its_peers_reach_it() {
         let mut peer = member(id, &[1, 2, 3], 9);
         peer.handshaker.peers.get_mut().unwrap().origin = Origin::rescued(LogId([2; 16]), 9);
         let received = peer.handshaker.greeting(1, Verdict::Log, None);
-        wiped.finish(peer.hello(VERSION, &wiped), Some(received), false).unwrap_err();
+        wiped.finish(peer.hello(&wiped), received, false).unwrap_err();
         matches!(wiped.reports.try_recv(), Ok(Report::Displaced { .. }))
     };
     assert_eq!([2, 3].map(is_stopped_by), [false, true]);

@@ -2,10 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{
-    super::hello::{Hello, VERSION_3, Verdict},
-    *,
-};
+use super::*;
 
 fn restart(settings: &Settings, address: SocketAddr) -> (Transport, Receiver<Message>) {
     let settings = Settings { incarnation: settings.incarnation + 1, ..settings.clone() };
@@ -31,18 +28,6 @@ fn the_first_message_to_a_restarted_peer_arrives() {
     }
 }
 
-/// Accepts one connection, replies with the hello of node `of`, and returns the connection.
-fn answer(listener: &TcpListener, of: &Settings, verdict: Verdict) -> (TcpStream, Hello) {
-    let (mut stream, _) = listener.accept().unwrap();
-    let hello = Hello::read(&mut stream).unwrap();
-    let Settings { id: from, cluster, log_id, incarnation, .. } = *of;
-    let purpose = hello.purpose;
-    let (version, to) = (VERSION_3, hello.from);
-    let reply = Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict };
-    reply.write(&mut stream).unwrap();
-    (stream, hello)
-}
-
 #[test]
 fn a_half_open_connection_is_replaced_after_the_peer_restarts() {
     let (a, b) = (listener(), listener());
@@ -50,7 +35,7 @@ fn a_half_open_connection_is_replaced_after_the_peer_restarts() {
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, address)]);
     let (one, at_one) = start(&settings(1, &peers), a);
     // Simulate a power cut: the connection stays open, but is never read.
-    let half_open = answer(&b, &settings(2, &peers), Verdict::Welcome);
+    let half_open = answer(b.accept().unwrap().0, &settings(2, &peers), Verdict::Welcome);
     drop(b);
     let (two, at_two) = restart(&settings(2, &peers), address);
     two.send(heartbeat(2, 1, 1));
@@ -92,7 +77,8 @@ fn an_unrelated_node_at_an_old_address_is_skipped_and_its_rejection_ignored() {
     let (two, at_two) = start(&settings(2, &peers), b);
     // A node of another cluster that happens to use the same cluster id and node id.
     let stranger = Settings { log_id: LogId([99; 16]), ..settings(2, &peers) };
-    let answering = std::thread::spawn(move || answer(&old, &stranger, Verdict::Log));
+    let answering =
+        std::thread::spawn(move || answer(old.accept().unwrap().0, &stranger, Verdict::Log));
     let rejected = Arc::new(AtomicBool::new(false));
     let observed = Arc::clone(&rejected);
     let context = PeerContext {

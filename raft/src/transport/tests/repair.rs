@@ -2,13 +2,7 @@
 
 use hardlog::{Term, types::FaultyEntry};
 
-use super::{
-    super::{
-        hello::{Hello, Verdict},
-        repair_server::RequestHandler,
-    },
-    *,
-};
+use super::{super::repair_server::RequestHandler, *};
 use crate::repair::RepairData;
 
 fn wanted(index: u64) -> FaultyEntry {
@@ -83,16 +77,9 @@ pub(super) fn framed(number: u64, body: &[u8]) -> Vec<u8> {
 /// Accepts connections as node 2, and returns node 1's repair connection.
 fn accept_repair(listener: &TcpListener) -> TcpStream {
     loop {
-        let (mut stream, _) = listener.accept().unwrap();
-        let hello = Hello::read(&mut stream).unwrap();
-        let purpose = hello.purpose;
-        let (cluster, from, to, log_id, incarnation) = (7, 2, 1, LogId([2; 16]), 1);
-        let (version, verdict) = (VERSION, Verdict::Welcome);
-        let reply = Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict };
-        reply.write(&mut stream).unwrap();
-        stream.write_all(&Greeting::default().encode()).unwrap();
-        Greeting::read(&mut stream).unwrap();
-        if purpose == Purpose::Repair {
+        let (stream, hello) =
+            answer(listener.accept().unwrap().0, &settings(2, &BTreeMap::new()), Verdict::Welcome);
+        if hello.purpose == Purpose::Repair {
             return stream;
         }
     }
@@ -129,15 +116,7 @@ fn an_invalid_repair_request_closes_the_connection_without_a_response() {
     let on_repair_request: RequestHandler =
         Box::new(|from, request| panic!("node {from}: {request:?}"));
     let (two, _responses) = start_with_handler(&settings(2, &peers), b, on_repair_request);
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(WAIT)).unwrap();
-    let (cluster, from, to, log_id, incarnation) = (7, 1, 2, LogId([1; 16]), 1);
-    let (version, verdict, purpose) = (3, Verdict::Certificate, Purpose::Repair);
-    let hello = Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict };
-    hello.write(&mut stream).unwrap();
-    assert_eq!(Hello::read(&mut stream).unwrap().verdict, Verdict::Welcome);
-    stream.write_all(&Greeting::default().encode()).unwrap();
-    Greeting::read(&mut stream).unwrap();
+    let mut stream = connect(address, opening_hello(1, 2, Purpose::Repair));
     let request = RepairRequest::Entries(vec![wanted(5), wanted(5)]).encode().unwrap();
     stream.write_all(&framed(1, &request)).unwrap();
     assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0, "the connection must be closed");

@@ -157,12 +157,10 @@ fn a_fast_cluster_refuses_no_command_of_a_burst() {
 
 #[test]
 fn the_only_follower_gets_its_entries_over_a_slow_link() {
-    for is_earlier_release in [false, true] {
-        let (mut run, leader) = start(Incident::OnlyFollowerOnSlowLink, 0, |_| {});
-        assert_eq!(run.catch_up_slowly(leader, is_earlier_release, 15), Ok(()));
-        assert_eq!(run.commit_slowly(leader, 15), Ok(()));
-        assert_eq!(run.cluster.violation, None);
-    }
+    let (mut run, leader) = start(Incident::OnlyFollowerOnSlowLink, 0, |_| {});
+    assert_eq!(run.catch_up_slowly(leader, 15), Ok(()));
+    assert_eq!(run.commit_slowly(leader, 15), Ok(()));
+    assert_eq!(run.cluster.violation, None);
 }
 
 /// Prints the figures in `docs/reference.md`.

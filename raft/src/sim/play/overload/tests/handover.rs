@@ -6,10 +6,7 @@ use super::{
     CAPACITY, Config, Incident, Run, SECOND, SharedResults, filler, healthy::burden_leader, lock,
     start,
 };
-use crate::{
-    call::{AdminRequest, Call},
-    sim::process::Worker,
-};
+use crate::call::{AdminRequest, Call};
 
 /// Offers twice the capacity to whichever node leads, which has `percent` more work.
 fn overload(run: &mut Run, percent: u64, seconds: u64) -> SharedResults {
@@ -72,16 +69,4 @@ fn a_transfer_that_fails_refuses_no_command() {
     run.propose_counted(leader, &filler(1), 10, &results);
     run.idle_for(SECOND);
     assert_eq!(lock(&results).acknowledged, 10);
-}
-
-#[test]
-fn a_stalled_leader_hands_over_to_an_earlier_release() {
-    let (mut run, leader) = start(Incident::Overload, 0, |_| {});
-    for (id, host) in &mut run.cluster.hosts {
-        host.is_earlier_release = *id != leader;
-    }
-    run.cluster.stall_worker(leader, Worker::Applier, 20 * SECOND);
-    run.propose_counted(leader, &filler(1), 1, &SharedResults::default());
-    run.idle_for(10 * SECOND);
-    assert!(run.cluster.leader().is_some_and(|new| new != leader));
 }
