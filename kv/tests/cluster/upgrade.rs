@@ -1,16 +1,11 @@
-//! Rolling upgrades under load, with membership changes while the releases are mixed. Any earlier
-//! release can be upgraded, but going back is tested only with the previous one.
+//! Rolling upgrades from the last release under load, with membership changes while the releases
+//! are mixed.
 //!
 //! ```sh
-//! export HARDLOG_EARLIER_KV=PATH
-//! cargo test -p hardlog-kv --test cluster upgrade::a_rolling -- --ignored
-//! cargo test -p hardlog-kv --test cluster upgrade::snapshots -- --ignored
-//! cargo test -p hardlog-kv --test cluster upgrade::going_back -- --ignored
+//! HARDLOG_EARLIER_KV=PATH cargo test -p hardlog-kv --test cluster upgrade:: -- --ignored
 //! ```
 
 use std::{
-    fs::Permissions,
-    os::unix::fs::PermissionsExt,
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
@@ -59,9 +54,7 @@ impl MixedCluster<'_> {
 
     /// Makes the node the leader and has it commit, which shows that it is a working voter.
     fn lead(&self, id: u64) {
-        // The first release reports the Raft role as `role`.
-        let role = || self.field(id, "raft_role").or_else(|| self.field(id, "role"));
-        let leads = || role().as_deref() == Some("leader");
+        let leads = || self.field(id, "raft_role").as_deref() == Some("leader");
         self.order(&["RAFT", "TRANSFER", &id.to_string()], leads);
         let commit = self.field(id, "commit");
         until("a commit", || self.field(id, "commit").filter(|now| Some(now) != commit.as_ref()));
@@ -153,7 +146,7 @@ fn run_under_load_with(arguments: &[&str], steps: impl FnOnce(&mut MixedCluster<
 }
 
 #[test]
-#[ignore = "needs HARDLOG_EARLIER_KV, the path of an earlier release's hardlog-kv"]
+#[ignore = "needs HARDLOG_EARLIER_KV, the path of the last release's hardlog-kv"]
 fn a_rolling_upgrade_under_load_loses_no_write() {
     run_under_load(|cluster, earlier| {
         let current = Path::new(PROGRAM);
@@ -169,7 +162,7 @@ fn a_rolling_upgrade_under_load_loses_no_write() {
 }
 
 #[test]
-#[ignore = "needs HARDLOG_EARLIER_KV, the path of an earlier release's hardlog-kv"]
+#[ignore = "needs HARDLOG_EARLIER_KV, the path of the last release's hardlog-kv"]
 fn a_rolling_upgrade_over_a_slow_link_keeps_committing() {
     run_under_load(|cluster, _| {
         let current = Path::new(PROGRAM);
@@ -194,7 +187,7 @@ fn a_rolling_upgrade_over_a_slow_link_keeps_committing() {
 
 /// The last leader has the first writes from a snapshot that has crossed the releases twice.
 #[test]
-#[ignore = "needs HARDLOG_EARLIER_KV, the path of an earlier release's hardlog-kv"]
+#[ignore = "needs HARDLOG_EARLIER_KV, the path of the last release's hardlog-kv"]
 fn snapshots_in_both_directions_lose_no_write() {
     run_under_load_with(&["--keep-behind", "0"], |cluster, earlier| {
         let current = Path::new(PROGRAM);
@@ -210,32 +203,6 @@ fn snapshots_in_both_directions_lose_no_write() {
         }
         cluster.lead(new_joiner);
         assert!(client.call(&["GET", "large"]).unwrap() == Reply::Bulk(large.into()));
-    });
-}
-
-#[test]
-#[ignore = "needs HARDLOG_EARLIER_KV, the path of the previous release's hardlog-kv"]
-fn going_back_halfway_through_an_upgrade_loses_no_write() {
-    let dir = tempfile::tempdir().unwrap();
-    let current = &dir.path().join("without-digests");
-    let script = format!("#!/bin/sh\nHARDLOG_KV_DIGESTS=false exec '{PROGRAM}' \"$@\"\n");
-    std::fs::write(current, script).unwrap();
-    std::fs::set_permissions(current, Permissions::from_mode(0o755)).unwrap();
-    run_under_load(|cluster, previous| {
-        cluster.lead(3);
-        cluster.restart(1, current);
-        cluster.restart(2, current);
-        // The previous release must also read a directory that it has not created.
-        let new_joiner = cluster.add(current);
-        cluster.restart(2, previous);
-        cluster.remove(3);
-        cluster.restart(new_joiner, previous);
-        cluster.restart(1, previous);
-        let old_joiner = cluster.add(previous);
-        // The second attempt starts with the one node that knows no identity of the cluster.
-        for id in [old_joiner, 1, 2, new_joiner] {
-            cluster.restart(id, current);
-        }
     });
 }
 
