@@ -157,8 +157,14 @@ impl SnapshotWriter {
         Ok((header, field))
     }
 
-    /// Allocates the space for a payload of `len` bytes. The complete file is always longer.
+    /// Allocates the complete file for a payload of `len` bytes. If a write extended an allocated
+    /// file, XFS would reserve as much again past its end, and keep that.
     pub(super) fn allocate(&mut self, len: u64) -> Result<()> {
+        let (before, after) = self.header.chunk_margins();
+        let margins = (before + after) as u64;
+        let chunk_count = len.div_ceil(u64::from(self.header.chunk_size) - margins);
+        let stored_len = len.saturating_add(chunk_count.saturating_mul(margins));
+        let len = FileLayout::new(&self.header, stored_len).map_or(len, |layout| layout.file_len);
         let allocated = self.claim.run(len, || self.file.allocate(len));
         allocated.map_err(|e| Error::io("receive a snapshot into", self.path(), e))
     }
@@ -229,7 +235,8 @@ impl SnapshotWriter {
         );
         let files = &self.store.files;
         let name = self.store.name(self.id());
-        if self.has_repeated && !self.file.len().is_ok_and(|len| len == self.offset) {
+        if self.has_repeated {
+            // The file may be too long, or have space past its end; see `allocate`.
             let shortened = files.permit.run(|| self.file.truncate(self.offset));
             shortened.map_err(|e| Error::io("write", &path, e))?;
         }
