@@ -350,6 +350,17 @@ impl VerifyReport {
         self.findings.iter().filter(|finding| matches!(finding.code, Code::W106 | Code::W107))
     }
 
+    /// Returns whether the log with this key may lack entries or state that it once had, so that an
+    /// export of it is incomplete.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_data(&self, key: Option<u64>) -> bool {
+        // A reader of a snapshot finds its damage. The other two describe what the application wrote.
+        let ignored = [Code::W501, Code::W503, Code::W404, Code::W504];
+        let errors = self.errors().filter(|finding| !ignored.contains(&finding.code));
+        errors.chain(self.losses()).any(|it| it.groups.is_empty() || it.groups.contains(&key))
+    }
+
     /// Returns the most severe [loss](Summary::data_loss) of any log in the directory. The
     /// default log of a multi-group store counts only if it was ever written to.
     #[must_use]

@@ -16,7 +16,7 @@ use std::{
 use hardlog::{
     Error, MasterKey, Options, SnapshotStore,
     fs::{Fs, LockState, disk::DiskFs},
-    inspect::{Code, LiveEntries, LogItem, Outcome, Severity, Summary, VerifyReport},
+    inspect::{LiveEntries, LogItem, Outcome, Summary, VerifyReport},
 };
 
 use crate::{
@@ -126,20 +126,6 @@ fn check_whole(fs: &DiskFs, report: &VerifyReport) -> Result<(), Failure> {
     )))
 }
 
-/// Returns whether the log with this key may lack entries or state that it once had. No row of the
-/// export shows that.
-fn has_lost_data(report: &VerifyReport, key: Option<u64>) -> bool {
-    let errors = report.findings.iter().filter(|finding| match finding.code {
-        // Only the marked snapshot is exported, and reading it finds its damage.
-        Code::W501 | Code::W503 => false,
-        // The application wrote such a log, and an export reproduces it.
-        Code::W404 | Code::W504 => false,
-        _ => finding.severity == Severity::Error,
-    });
-    let mut all = errors.chain(report.losses());
-    all.any(|finding| finding.groups.is_empty() || finding.groups.contains(&key))
-}
-
 /// Writes the logs of one directory.
 struct Exporter<'a> {
     fs: &'a DiskFs,
@@ -173,7 +159,7 @@ impl Exporter<'_> {
 
     fn one_log(&mut self, window: &LiveEntries, selector: GroupSelector) -> Result<(), Failure> {
         let Self { fs, report, .. } = *self;
-        self.is_damaged = has_lost_data(report, selector.key);
+        self.is_damaged = report.has_lost_data(selector.key);
         if self.is_damaged {
             report.check_unchanged(fs)?;
         }
