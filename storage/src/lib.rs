@@ -254,6 +254,8 @@ mod group;
 pub mod hard_state;
 pub mod inspect;
 #[doc(hidden)]
+pub mod internal;
+#[doc(hidden)]
 pub mod layout;
 mod log;
 mod maintenance;

@@ -46,14 +46,14 @@ use crate::{
 const EXACT_RANGES: usize = 2048;
 
 /// The entries `low..high`, which the lost batches of one gap may have replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 struct SuspectRange {
     low: Index,
     high: Index,
-    /// The log held these entries together before the gap. That is not certain of rewritten ones.
-    is_before_gap: bool,
-    /// The snapshot that was marked before the gap.
-    marked: Option<EntryId>,
+    /// The slots at the gap. `None` for rewritten entries, which the log may not have held together.
+    slots: Option<Slots>,
+    /// The entries are known to continue the log's snapshots up to this index.
+    continues: Option<Index>,
 }
 
 /// The reconstructed state of a log and the status of each of its entries.
@@ -72,8 +72,8 @@ pub(crate) struct Ledger {
     /// The commit index that the log had when the replay reached the first gap, or `None` if there
     /// was no gap.
     pub(crate) commit_before_gap: Option<Index>,
-    /// The metadata slots at the first gap.
-    pub(crate) slots_before_gap: Slots,
+    /// The log had no entry at a gap, and no later State shows where it starts.
+    pub(crate) may_lack_reset: bool,
     /// The lowest index from which the log was truncated after a gap.
     pub(crate) replaced_from: Option<Index>,
     /// The gap in which entries that turn out to be missing were lost.
@@ -210,6 +210,7 @@ impl Ledger {
                     continue;
                 }
                 Change::Trim(to, prev) => {
+                    self.confirm_covered(*prev);
                     before = prev.or_else(|| to.checked_sub(1).and_then(|at| self.id(at)));
                     self.trim(*to);
                 }
@@ -222,7 +223,8 @@ impl Ledger {
                 }
                 Change::Refill(id) => is_consistent &= self.refill(*id, segment, offset),
                 Change::HardState(hs) => self.confirm_term(hs.term),
-                Change::Meta(..) | Change::Mark(_) | Change::AcknowledgeLoss => {}
+                Change::Mark(mark) => self.confirm_covered(Some(mark.id)),
+                Change::Meta(..) | Change::AcknowledgeLoss => {}
             }
             self.state.apply(change, before);
         }
@@ -406,8 +408,10 @@ impl Ledger {
         self.add_indexed_gap();
         let low = self.state.first_uncommitted();
         let high = self.state.next;
-        let marked = self.state.mark.map(|mark| mark.id);
-        self.suspects.push(SuspectRange { low, high, is_before_gap: true, marked });
+        let continues = self.state.mark.map(|mark| mark.id.index);
+        let slots = Some(self.state.slots.clone());
+        self.suspects.push(SuspectRange { low, high, slots, continues });
+        self.may_lack_reset |= self.ranges.is_empty();
         self.prune_suspects();
     }
 
@@ -416,10 +420,7 @@ impl Ledger {
     pub(crate) fn add_indexed_gap(&mut self) {
         self.is_end_lost = true;
         self.start_new_range = true;
-        if self.commit_before_gap.is_none() {
-            self.commit_before_gap = Some(self.state.hard_state.commit);
-            self.slots_before_gap = self.state.slots.clone();
-        }
+        self.commit_before_gap.get_or_insert(self.state.hard_state.commit);
     }
 
     /// Marks the entries in `indexes` as missing, as far as the log has them.
@@ -485,6 +486,9 @@ impl Ledger {
     /// Returns false if the two differ and no earlier damage explains the difference.
     pub(crate) fn reconcile(&mut self, recorded: &LogState) -> bool {
         let mut is_consistent = true;
+        self.may_lack_reset = false;
+        self.confirm_covered(recorded.prev);
+        self.confirm_covered(recorded.mark.map(|mark| mark.id));
         let starts_outside_range =
             recorded.first < self.state.first || recorded.first >= self.state.next;
         if std::mem::take(&mut self.start_unknown) || starts_outside_range {

@@ -29,7 +29,7 @@
 //! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
 //! intact. It is either fetched from a replica or dropped and reported. The exceptions keep an
 //! earlier state of the log and report `maybe_lost`: a group whose vote is lost too, and a log
-//! without terms that is repaired without a replica.
+//! that is repaired without a replica ([`Step::Rewind`]).
 //!
 //! INVARIANT: a readable entry is dropped only if the caller accepts the exact range, or if it is
 //! uncommitted and the plan names it as replaced by the replica's. A group that is not selected may
@@ -40,8 +40,8 @@
 //!
 //! # What a plan keeps
 //!
-//! A loss can start before the damage, if a lost batch may have truncated those entries. Lost
-//! entries are never replaced by those of a later term than that in the damaged node's hard state.
+//! With a replica, a loss can start before the damage, if a lost batch may have truncated those
+//! entries. Lost entries are never replaced by those of a later term than that in the damaged node's hard state.
 //! A deposed leader's uncommitted entries may stay until the next leader replaces them.
 //!
 //! If the log needs a snapshot and the replica has a different one, the log continues from the
@@ -240,7 +240,7 @@ impl Loss {
         }
     }
 
-    /// Returns whether `accepted` is exactly this range. `u64::MAX` stands for an unknown end.
+    /// Returns whether `accepted` is exactly this range. `u64::MAX` means an unknown end.
     #[must_use]
     pub fn is(&self, accepted: &RangeInclusive<Index>) -> bool {
         (*accepted.start(), *accepted.end()) == (self.first, self.last.unwrap_or(Index::MAX))
@@ -274,9 +274,9 @@ pub enum Step {
     RebuildGroup(u64),
     /// Drop the group with this internal number, because no record of its key survives.
     DropGroup(u32),
-    /// No longer planned.
-    #[doc(hidden)]
-    Refill(Option<u64>, Index, Index),
+    /// Keep this inclusive range of entries as uncommitted, although a lost batch may have replaced
+    /// them. The third field counts the `Ordered` slots that get their values from before that batch.
+    Rewind(Index, Index, u64),
 }
 
 impl fmt::Display for Step {
@@ -318,7 +318,14 @@ impl fmt::Display for Step {
             Self::Remove(name) => write!(f, "remove {name}"),
             Self::Open => f.write_str("open the log once, and close it"),
             Self::RebuildGroup(key) => write!(f, "rebuild the log of group {key}"),
-            Self::Refill(_, first, last) => write!(f, "refill entries {first}..{last}"),
+            Self::Rewind(first, last, slots) => {
+                write!(f, "keep entries {first}..{last} as uncommitted, because ")?;
+                f.write_str("a lost batch may have replaced them")?;
+                match slots {
+                    0 => Ok(()),
+                    _ => write!(f, "; drop the later changes of metadata slots: {slots}"),
+                }
+            }
             Self::DropGroup(number) => {
                 write!(f, "drop the group with internal number {number}, whose key is lost")
             }
@@ -561,17 +568,6 @@ pub enum Refusal {
     /// The requested operation is impossible, for the given reason.
     #[error("{0}")]
     Hopeless(String),
-    /// No longer returned: a repair fails with [`Error::Full`] instead.
-    #[doc(hidden)]
-    #[error("not enough space in {place}: {needed} bytes are needed and {free} are free")]
-    NoRoom {
-        /// The directory that needs the space.
-        place: String,
-        /// Bytes needed.
-        needed: u64,
-        /// Bytes free.
-        free: u64,
-    },
     /// The replica and the local log hold different entries at the same index.
     #[error("the replica conflicts: its entry {index} is {theirs}, but the local entry is {ours}")]
     ReplicaConflicts {

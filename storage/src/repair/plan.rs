@@ -253,8 +253,7 @@ impl Planner<'_> {
             plan.record_group(log.key, Ok(&rebuilt));
             logs.push(rebuilt);
         }
-        // A directory that does not open is first made to open, which cuts no group.
-        if restores_others && (source.is_some() || !diagnosis.needs_segment) {
+        if restores_others {
             logs.extend(self.restore_groups(plan, source)?);
         }
         if logs.is_empty() && !diagnosis.needs_segment {

@@ -226,9 +226,10 @@ impl AssessedLog {
     /// slot outlives an entry that an earlier repair has dropped, so the log must not contradict it.
     fn apply_committed_slot(&mut self, codec: &Codec, store_id: LogId) {
         // The latest id may be that of a lost entry, which confirms nothing.
-        if let Some(slot) = self.ledger.slots_before_gap.get(&OpenraftSlots::COMMITTED).cloned() {
+        let before_gap = self.ledger.slots_before_gap();
+        if let Some(slot) = before_gap.and_then(|slots| slots.get(&OpenraftSlots::COMMITTED)) {
             let mut earlier = self.ledger.state.clone();
-            earlier.set_slot(OpenraftSlots::COMMITTED, slot);
+            earlier.set_slot(OpenraftSlots::COMMITTED, slot.clone());
             let slots = openraft_slots(&earlier, codec, store_id.of_group(self.number));
             if let Some(id) = slots.and_then(|slots| slots.committed) {
                 self.ledger.confirm_through(id);
@@ -239,6 +240,11 @@ impl AssessedLog {
             self.ledger.confirm_through(id);
             self.commit_in_slot = Some(id);
             self.commit_seen = self.commit_seen.max(id.index);
+            // openraft's logs start with entry 0, and a purge would have recorded its id.
+            let LogState { first, prev, .. } = self.ledger.state;
+            if self.ledger.may_lack_reset && first == 1 && prev.is_none() && id.term > 0 {
+                self.ledger.lower_start_to(0);
+            }
         }
     }
 

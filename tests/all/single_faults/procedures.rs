@@ -120,11 +120,8 @@ impl<'a> Trial<'a> {
     /// `is_salvaged` says that `log` was repaired without a replica.
     fn judge_after(&self, key: Key, log: &Log, is_salvaged: bool) -> Checked<u64> {
         let model = &self.history.models[&key];
-        // Without its newest segment, or without terms and a replica, a log can only return to an
-        // earlier state.
-        let is_cut_back = is_salvaged
-            && model.style == Style::Termless
-            && log.data_loss() >= Some(DataLoss::SyncedData);
+        // Without its newest segment or without a replica, a log can only return to an earlier state.
+        let is_cut_back = is_salvaged && log.data_loss() >= Some(DataLoss::SyncedData);
         let may_be_earlier = self.may_lose_votes() || is_cut_back;
         let hard_state = log.hard_state();
         let is_reported = |index| log.maybe_lost().is_some_and(|lost| lost <= index);

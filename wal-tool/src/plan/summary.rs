@@ -56,12 +56,25 @@ fn describe_steps(steps: &[Step]) -> Vec<String> {
 fn describe_rebuilds(count: usize, steps: &[Step]) -> String {
     let mut entry_count: u64 = 0;
     let mut snapshot_count = 0;
+    let mut rewound_count = 0;
+    let mut reverted_count = 0;
     for step in steps {
         match step {
             Step::Fetch(first, last) => entry_count = entry_count.saturating_add(last - first + 1),
             Step::FetchSnapshot(..) => snapshot_count += 1,
+            Step::Rewind(.., slots) => {
+                rewound_count += 1;
+                reverted_count += u64::from(*slots > 0);
+            }
             _ => {}
         }
+    }
+    if rewound_count > 0 {
+        return format!(
+            "rebuild the logs of {count} groups; {rewound_count} keep entries that a lost batch may \
+             have replaced, and {reverted_count} drop their later changes of metadata (--json lists \
+             them)"
+        );
     }
     format!(
         "rebuild the logs of {}, with {} and {} from the replica",

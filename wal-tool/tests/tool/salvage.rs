@@ -2,13 +2,13 @@
 
 use std::{fs, path::Path};
 
-use hardlog::{Batch, DataLoss, EntryId, Groups, Log, Options};
+use hardlog::{Batch, Class, DataLoss, EntryId, Groups, Log, Options};
 use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
 
 use crate::{
     code,
     drills::{apply, set_up},
-    keys::tree,
+    keys::{succeed, tree},
     text, tool,
 };
 
@@ -86,6 +86,27 @@ fn a_log_without_terms_is_cut_back_to_the_damaged_batch() {
             assert!((182..=190).contains(&log.next_log_index()), "{key:?}: {log:?}");
             assert_eq!((log.data_loss(), log.maybe_lost()), (Some(DataLoss::SyncedData), Some(1)));
         }
+    }
+}
+
+/// No later entry or commit index confirms those of the first leader.
+#[test]
+fn a_log_is_cut_back_to_a_lost_change_of_leader() {
+    for key in [None, Some(7)] {
+        let home = written(key, |log| {
+            log.save_vote(1, 1).expect("save the vote");
+            append(log, 1, 100);
+            log.save_meta(9, Class::Ordered, b"before").expect("save the slot");
+            log.save_vote(2, 1).expect("save the vote");
+            append(log, 2, 200);
+            log.save_meta(9, Class::Ordered, b"after").expect("save the slot");
+        });
+        damage(&home.path().join("n1"), &payload(101), Fault::ZeroedPage);
+        let printed = apply(home.path(), &format!("repair n1{}", selector(key)));
+        assert!(printed.contains("keep entries 1..100 as uncommitted"), "{printed}");
+        let log = open(&home.path().join("n1"), key);
+        assert_eq!((log.next_log_index(), log.maybe_lost()), (101, Some(1)));
+        assert_eq!((log.hard_state().term, log.meta(9)), (2, Some("before".into())));
     }
 }
 
@@ -169,6 +190,26 @@ fn one_plan_cuts_all_damaged_groups() {
 }
 
 #[test]
+fn one_plan_cuts_the_groups_of_a_directory_that_does_not_open() {
+    let home = set_up(&[]);
+    let (home, dir) = (home.path(), home.path().join("n1"));
+    let groups = Groups::create(&dir, options()).expect("create the log");
+    let mut logs = groups.add_all(1..=4).expect("add the groups");
+    for last in 1..=20 {
+        // The other groups stop in the damaged page, so nothing shows whose its batches were.
+        logs.iter_mut().take(if last > 10 { 2 } else { 4 }).for_each(|log| append(log, 0, last));
+    }
+    let disk = tree(&dir);
+    drop((logs, groups));
+    disk.into_iter().for_each(|(path, bytes)| fs::write(path, bytes).expect("undo the close"));
+    damage(&dir, &payload(10), Fault::ZeroedPage);
+    assert!(Groups::open(&dir, options()).is_err());
+    apply(home, "repair n1");
+    assert!(code(&tool(home, "verify n1")) < 3);
+    (1..=4).for_each(|key| assert!(open(&dir, Some(key)).next_log_index() >= 8));
+}
+
+#[test]
 fn no_advice_cuts_the_key_values_of_a_region() {
     let home = set_up(&[]);
     let (home, dir) = (home.path(), home.path().join("n1"));
@@ -191,4 +232,35 @@ fn no_advice_cuts_the_key_values_of_a_region() {
         let expected = payload(if key == 5 { 500 } else { key.into() });
         assert_eq!(engine.get(7, &[key]), Some(expected.into()));
     }
+}
+
+/// The adapter resets a new log to index 0, and then appends the first membership.
+#[test]
+fn entry_zero_of_openraft_is_restored_or_reported_as_lost() {
+    let write = |log: &mut Log| {
+        log.write(Batch::new().reset(0, None)).expect("reset the log");
+        append(log, 0, 0);
+        // Entry 1 starts in another page.
+        log.save_meta(3, Class::Ordered, &[0; 4000]).expect("save the slot");
+        log.save_meta(1, Class::Promise, &[1, 1, 1]).expect("save the vote");
+        append(log, 1, 30);
+        let committed = [30, 1, 0].map(u64::to_le_bytes).concat();
+        log.save_meta(2, Class::Ordered, &committed).expect("save the slot");
+    };
+    let (home, replica) = (written(None, write), written(None, write));
+    let (home, dir) = (home.path(), home.path().join("n1"));
+    fs::rename(replica.path().join("n1"), home.join("n2")).expect("move the replica");
+    let dump = succeed(home, "dump n1 --kind reset --format ndjson");
+    let row: serde_json::Value =
+        serde_json::from_str(dump.lines().next().expect("a row")).expect("parse the JSON");
+    let reset = usize::try_from(row["offset"].as_u64().expect("an offset")).expect("it is small");
+    let path = dir.join(hardlog::layout::segment_name(1));
+    let mut bytes = fs::read(&path).expect("read the segment");
+    bytes[reset..reset + 300].fill(0);
+    fs::write(path, bytes).expect("write the segment");
+
+    assert!(text(&tool(home, "repair n1").stdout).contains("LOST  entries 0..30"));
+    apply(home, "repair n1 --from-replica n2");
+    let log = open(&dir, None);
+    assert_eq!((log.first_log_index(), log.next_log_index()), (0, 31));
 }

@@ -19,7 +19,7 @@ use std::{
 
 use hardlog::{
     DataLoss, Entry, EntryId, Groups, Index, Log,
-    backup::backup,
+    backup::{backup, restore},
     fs::{
         Dir, Fs,
         sim::{Rng, SimFs},
@@ -179,7 +179,7 @@ fn repair<C: Client>(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Pla
         let request = RepairOptions { replica, ..RepairOptions::default() }.for_group(group);
         let plan = request.plan(disk).unwrap();
         assert_eq!((plan.outcome, plan.report.advice()), (report.outcome(), report.advice()));
-        assert_checks_agree(disk, &report);
+        assert_checks_agree(disk, &report, C::GROUP);
         if let Some(why) = plan.hopeless {
             return Err(why);
         }
@@ -193,25 +193,45 @@ fn repair<C: Client>(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Pla
         };
     }
     assert_ne!(report.outcome(), Outcome::Damaged, "{report} after {plans:?}");
-    assert_checks_agree(disk, &report);
+    assert_checks_agree(disk, &report, C::GROUP);
     Ok(plans.into_iter().find(|plan| plan.group == C::GROUP))
 }
 
-/// Asserts that a quick check and a backup say the same of `disk` as the `full` verification, except
-/// that the quick one may miss damage.
-fn assert_checks_agree(disk: &SimFs, full: &VerifyReport) {
+/// Asserts that a quick check, a backup, its restore and an export of the log `key` say the same of
+/// `disk` as the `full` verification, except that the quick one may miss damage.
+fn assert_checks_agree(disk: &SimFs, full: &VerifyReport, key: Option<u64>) {
     let quick = inspect::verify(disk, VerifyOptions::new().quick(true), &mut |_| {}).unwrap();
     if full.outcome() != Outcome::Damaged {
         assert_eq!(quick.advice(), full.advice(), "{quick}, but in full {full}");
     }
-    let copy = backup(disk, &SimFs::new(0), &mut |_| {}).unwrap().report;
+    let saved = SimFs::new(0);
+    let copy = backup(disk, &saved, &mut |_| {}).unwrap().report;
+    let restored = restore(&saved, &SimFs::new(0), &mut |_| {}).unwrap().report;
     let is_damaged = |report: &VerifyReport| report.outcome_as_copy() == Outcome::Damaged;
-    assert_eq!(is_damaged(&copy), is_damaged(full), "the backup is {copy}, but the log {full}");
+    for other in [copy, restored] {
+        assert_eq!(is_damaged(&other), is_damaged(full), "a copy is {other}, but the log {full}");
+    }
+    let is_incomplete = !is_export_complete(disk, key);
+    assert!(is_damaged(full) || !is_incomplete, "the export is incomplete, but the log {full}");
+    assert!(
+        is_incomplete || !full.has_lost_data(key),
+        "the export is complete, but the log {full}"
+    );
+}
+
+/// Reads the entries of the log `key` as an export does.
+fn is_export_complete(disk: &SimFs, key: Option<u64>) -> bool {
+    let Ok(view) = LiveEntries::of_group(disk, key) else { return false };
+    let mut is_complete = !view.report().has_lost_data(key);
+    let read = view.entries(disk, 0..=Index::MAX, &mut |item| {
+        is_complete &= matches!(item, LiveItem::Entry(entry) if entry.sound);
+        ControlFlow::Continue(())
+    });
+    is_complete && read.is_ok()
 }
 
 /// Returns the last entry that must survive `fault` without a replica: one whose batch precedes the
-/// damage, and that was committed by then. The client without terms has no commit index, and changes a
-/// slot in each batch, so that a repair cannot safely keep its entries.
+/// damage.
 fn last_before<C: Client>(intact: &SimFs, (dir, name, fault): &(Dir, String, Fault)) -> Index {
     let at = match *fault {
         Fault::Truncated(at) | Fault::ZeroedPage(at) | Fault::FlippedBit(at) => at,
@@ -222,9 +242,8 @@ fn last_before<C: Client>(intact: &SimFs, (dir, name, fault): &(Dir, String, Fau
     let (first, _) = view.span().unwrap_or_default();
     let each = &mut |item: LiveItem<'_>| match item {
         LiveItem::Entry(it) if (&segment_name(it.segment), it.offset) <= (name, at) => {
-            // This batch may be the damaged one. The commit index lags by at most 3 entries.
-            let before = it.id.index.saturating_sub(1);
-            last = if it.id.term == 0 { 0 } else { before.saturating_sub(3).min(COMMITTED) };
+            // This batch may be the damaged one.
+            last = it.id.index.saturating_sub(1);
             ControlFlow::Continue(())
         }
         _ => ControlFlow::Break(()),

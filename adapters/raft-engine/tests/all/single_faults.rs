@@ -3,7 +3,13 @@
 //! The application keeps its Raft state in a key, and installs a snapshot by cleaning the region.
 //! `damage` checks the values after a fault in more detail.
 
-use hardlog::{EntryId, Index, fs::sim::SimFs};
+use std::sync::Arc;
+
+use hardlog::{
+    EntryId, Index,
+    fs::{Dir, sim::SimFs},
+    repair::{ApplyOptions, RepairOptions},
+};
 use hardlog_raft_engine::{Engine, Error, Resolution};
 
 use crate::{
@@ -102,4 +108,41 @@ impl Client for Engine {
 #[test]
 fn after_any_single_fault_the_advice_keeps_or_names_every_entry() {
     matrix::run::<Engine>();
+}
+
+/// The lost batch replaces entries, and the last one commits the replacements in a key.
+#[test]
+fn a_region_returns_to_its_entries_and_keys_before_a_lost_batch() {
+    for changes_companion in [false, true] {
+        let (disk, engine) = model::create(1);
+        let entries = |leader: &str, from| (from..=20).map(|it| (it, leader.into())).collect();
+        let state = |value: &str| Op::Put(b"state".into(), value.into());
+        write(&engine, [Op::Append(entries("old leader", 1)), put("long", 1, 1500)]);
+        write(&engine, [state("commit 5")]);
+        write(&engine, [Op::Append(entries("new leader", 10))]);
+        write(&engine, [state("commit 20")]);
+        if changes_companion {
+            write(&engine, [put("long", 2, 1500)]);
+        }
+        let mut expected = model::Model::read(&engine).0.remove(&REGION).unwrap();
+        Client::close(engine);
+        let name = disk.names(Dir::Root).into_iter().rfind(|it| it.ends_with(".wal")).unwrap();
+        let bytes = disk.read_file(Dir::Root, &name).unwrap();
+        let at = bytes.windows(10).position(|it| it == b"new leader").unwrap() as u64;
+        disk.zero(Dir::Root, &name, at - 150..at);
+
+        let request = RepairOptions::default().for_group(Some(REGION));
+        let loss = *request.plan(&disk).unwrap().to_accept().unwrap();
+        let accept = Some(loss.first..=loss.last.unwrap_or(Index::MAX));
+        let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
+        request.apply(&(Arc::new(disk.clone()) as _), &how).unwrap();
+        // The companion cannot go back, so such a region keeps its keys instead of its entries.
+        expected.entries.clear();
+        if !changes_companion {
+            expected.entries = entries("old leader", 1);
+            expected.values.insert(b"state".into(), b"commit 5".into());
+        }
+        let engine = open_or_discard(&disk, true).unwrap();
+        assert_eq!(model::Model::read(&engine).0[&REGION], expected);
+    }
 }

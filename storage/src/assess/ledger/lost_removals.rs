@@ -1,10 +1,12 @@
 //! Recognizes the truncations and trims that a lost batch made, so that a repair does not ask a
 //! replica for entries that the log no longer held, or returns to the log before that batch.
 
+use std::ops::Range;
+
 use super::{EntryRange, EntryStatus, Ledger, SuspectRange, accept::anchor};
 use crate::{
     assess::site::Site,
-    batch::{BATCH_HEADER_LEN, change::Change, entry_len},
+    batch::{BATCH_HEADER_LEN, change::Change, entry_len, slots::Slots},
     entry::{EntryId, Index},
     hard_state::data_loss::DataLoss,
     layout::SegmentId,
@@ -30,30 +32,32 @@ impl Ledger {
             && (last.term < id.term || self.id(id.index).is_some_and(is_replaced))
     }
 
-    /// Makes the suspect entries without a term usable, as uncommitted entries of the log before
-    /// its first gap, and records that they may have been replaced. Nothing could confirm them.
-    /// Returns one past the last, where the log must end.
-    pub(crate) fn rewind_to_gap(&mut self) -> Option<Index> {
+    /// Returns the intact suspect entries with which the log ended at its first gap, and its slots
+    /// at that time. Returns `None` if a later snapshot may be of a history that replaced them.
+    pub(crate) fn before_gap(&self) -> Option<(Range<Index>, &Slots)> {
         let from = self.first_unusable();
-        let end = |it: &SuspectRange| if it.is_before_gap { it.high } else { it.low };
-        let gap = self.suspects.iter().copied().min_by_key(end)?;
+        let end = |it: &&SuspectRange| if it.slots.is_some() { it.high } else { it.low };
+        let gap = self.suspects.iter().min_by_key(end)?;
         let last = self.parts(from..end(&gap)).take_while(EntryRange::is_intact).last()?.last;
-        // A later snapshot may be of the history that replaced them.
         let follows =
-            |id: EntryId| id.index < from && (gap.marked == Some(id) || from > self.state.first);
-        // So may a later slot, in which the application could have committed their replacements.
-        let is_outdated = self.state.slots != self.slots_before_gap
-            || self.state.mark.is_some_and(|mark| !follows(mark.id));
-        if self.id(last)?.term > 0 || is_outdated {
-            return None;
-        }
-        self.suspects.iter_mut().for_each(|suspect| suspect.low = suspect.low.max(last + 1));
+            |at: Index| at < from && (Some(at) <= gap.continues || from > self.state.first);
+        let is_continued = self.state.mark.is_none_or(|mark| follows(mark.id.index));
+        gap.slots.as_ref().filter(|_| is_continued).map(|slots| (from..last + 1, slots))
+    }
+
+    /// Makes the suspect `entries` usable but uncommitted, and records that they may be outdated.
+    pub(crate) fn keep_suspects(&mut self, entries: Range<Index>) {
+        self.suspects.iter_mut().for_each(|suspect| suspect.low = suspect.low.max(entries.end));
         self.prune_suspects();
         let state = &mut self.state;
-        state.hard_state.commit = state.hard_state.commit.min(from.saturating_sub(1));
-        state.maybe_lost = Some(state.maybe_lost.map_or(from, |older| older.min(from)));
+        state.hard_state.commit = state.hard_state.commit.min(entries.start.saturating_sub(1));
+        state.maybe_lost = state.maybe_lost.into_iter().chain([entries.start]).min();
         state.record_loss(DataLoss::SyncedData);
-        Some(last + 1)
+    }
+
+    /// Returns the slots at the first gap that makes entries suspect.
+    pub(crate) fn slots_before_gap(&self) -> Option<&Slots> {
+        self.suspects.iter().find_map(|suspect| suspect.slots.as_ref())
     }
 
     /// Records that a single log has lost batches of at most `len` bytes in all.

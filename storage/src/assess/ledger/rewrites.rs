@@ -68,7 +68,7 @@ impl Ledger {
         let continues_leader = before.is_some_and(|id| self.have_same_leader(id, last));
         match self.suspects.last_mut() {
             Some(suspect) if continues_leader && suspect.high == low => suspect.high = high,
-            _ => self.suspects.push(SuspectRange { low, high, is_before_gap: false, marked: None }),
+            _ => self.suspects.push(SuspectRange { low, high, ..SuspectRange::default() }),
         }
         self.prune_suspects();
     }

@@ -34,6 +34,17 @@ impl Ledger {
         self.id(id.index).filter(|own| is_same(*own))
     }
 
+    /// Confirms the entries up to `id`, which the log has trimmed or covered with a snapshot.
+    pub(super) fn confirm_covered(&mut self, id: Option<EntryId>) {
+        let id = id.filter(|id| id.term > 0 && !self.suspects.is_empty());
+        if let Some(own) = id.and_then(|id| self.entry_of(id)) {
+            self.confirm_through(own);
+            for suspect in &mut self.suspects {
+                suspect.continues = suspect.continues.max(Some(own.index));
+            }
+        }
+    }
+
     /// Returns what the entries from the end of the snapshot `id` on show about their history.
     pub(crate) fn continuation(&self, id: EntryId) -> Continuation {
         self.tags().continuation(KnownId::Covered(id), anchor(self, id.index).map(KnownId::Stored))

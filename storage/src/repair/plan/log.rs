@@ -3,6 +3,7 @@
 
 mod estimate;
 mod fallback;
+mod rewind;
 mod snapshot;
 mod strategies;
 mod trim;
@@ -56,6 +57,8 @@ pub(crate) struct LogPlan {
     pub(crate) usable_snapshots: Vec<SnapshotReport>,
     /// The snapshot files that are corrupt or cover dropped entries.
     pub(crate) unusable_snapshots: Vec<String>,
+    /// The step that returns to the log before a lost batch, if any.
+    rewind_step: Option<Step>,
     /// The step that changes the snapshot, if any.
     pub(crate) snapshot_step: Option<Step>,
     pub(crate) loss: Option<Loss>,
@@ -79,6 +82,7 @@ impl LogPlan {
         self.key
             .map(Step::RebuildGroup)
             .into_iter()
+            .chain(self.rewind_step.clone())
             .chain(self.snapshot_step.clone())
             .chain(fetches)
     }
@@ -231,13 +235,14 @@ impl LogPlanner<'_> {
             accept(&mut log.to_mut().ledger, &staged.log.ledger);
             staged_end = Some(staged.log.ledger.state.next);
         }
-        let is_alone = self.repair_options.replica.is_none() && self.peer_slots.is_none();
-        let rewound = is_alone.then(|| log.to_mut().ledger.rewind_to_gap()).flatten();
+        let rewind_step = self.rewind(&mut log);
         let Ledger { state, is_end_lost, .. } = &log.ledger;
         let committed_end = if *is_end_lost { 0 } else { state.first_uncommitted() };
         let mut end = state.next.max(staged_end.unwrap_or(committed_end));
         let mut merged = self.with_log(&log).merge(end)?;
-        merged.end = rewound.unwrap_or(merged.end);
+        if let Some(Step::Rewind(_, last, _)) = rewind_step {
+            merged.end = last + 1;
+        }
         let confirmed_suspect = merged.confirmed_suspect;
         if let Some(id) = confirmed_suspect {
             log.to_mut().ledger.confirm_through(id);
@@ -249,7 +254,8 @@ impl LogPlanner<'_> {
             log.to_mut().ledger.truncate(end);
         }
         let planner = self.with_log(&log);
-        let plan = LogPlan { confirmed_suspect, replaced_from, ..planner.plan_up_to(end, merged)? };
+        let plan = planner.plan_up_to(end, merged)?;
+        let plan = LogPlan { confirmed_suspect, replaced_from, rewind_step, ..plan };
         planner.assert_invariants(&plan);
         Ok(plan)
     }
@@ -445,7 +451,7 @@ impl LogPlanner<'_> {
         Ok(usable_end.min(to + 1))
     }
 
-    /// Describes the loss of the entries `first..=last`. `None` stands for an unknown end.
+    /// Describes the loss of the entries `first..=last`. `None` means an unknown end.
     fn loss(&self, first: Index, last: Option<Index>) -> Loss {
         let log = self.ours.log;
         let end = last.unwrap_or(Index::MAX).saturating_add(1);

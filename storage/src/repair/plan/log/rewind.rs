@@ -1,0 +1,55 @@
+//! Returns a log to its state before a lost batch, if no replica can show what that batch replaced.
+//!
+//! INVARIANT: nothing in the repaired log shows the suspect entries that it keeps as committed.
+
+use std::borrow::Cow;
+
+use super::LogPlanner;
+use crate::{
+    assess::AssessedLog,
+    batch::{Class, slots::Slots},
+    clients::{companion_link, losses::RECOVERY_SLOT},
+    repair::Step,
+};
+
+impl LogPlanner<'_> {
+    /// Keeps the suspect entries that precede the first gap in `log`, if that is possible.
+    pub(super) fn rewind(&self, log: &mut Cow<'_, AssessedLog>) -> Option<Step> {
+        if self.repair_options.replica.is_some() || self.peer_slots.is_some() {
+            return None;
+        }
+        let (entries, earlier) = log.ledger.before_gap()?;
+        let last = entries.end - 1;
+        let current = &log.ledger.state.slots;
+        // Otherwise the commit index may be in a slot, and may cover the entries' replacements.
+        let has_commit_index = log.commit_seen > 0 && log.ledger.id(last)?.term > 0;
+        let slots = if has_commit_index { current.clone() } else { self.revert(current, earlier)? };
+        let reverted = current.iter().filter(|(key, slot)| slots.get(key) != Some(slot)).count();
+        let step = Step::Rewind(entries.start, last, reverted as u64);
+        let ledger = &mut log.to_mut().ledger;
+        ledger.state.slots = slots;
+        ledger.keep_suspects(entries);
+        Some(step)
+    }
+
+    /// Returns `current` with the `earlier` values of its `Ordered` slots, unless those are unusable.
+    fn revert(&self, current: &Slots, earlier: &Slots) -> Option<Slots> {
+        let (codec, log_id) = (&self.ours.store.codec, self.ours.log_id());
+        let mut slots = Slots::EMPTY;
+        for (&key, slot) in current.iter() {
+            if slot.class == Class::Promise || key == RECOVERY_SLOT {
+                slots.insert(key, slot.clone());
+                continue;
+            }
+            let before = earlier.get(&key);
+            let old = before.map(|it| it.decode(codec, log_id, key)).transpose().ok()?;
+            let new = slot.decode(codec, log_id, key).ok()?;
+            // The companion has only its current values, and the region would not open without them.
+            if companion_link(key, &old.unwrap_or_default()) != companion_link(key, &new) {
+                return None;
+            }
+            before.into_iter().for_each(|slot| slots.insert(key, slot.clone()));
+        }
+        Some(slots)
+    }
+}
