@@ -110,7 +110,6 @@ impl Replace<'_> {
             (access.client_tls_authority.is_some(), "--client-tls-authority FILE"),
             (key_files.current.is_some(), "--encryption-key-file FILE"),
             (*compression, "--compression"),
-            (!self.settings.digests, "--digests false"),
         ] {
             if set {
                 words.extend([" \\\n      ", flags]);

@@ -101,8 +101,7 @@ fn print_plan(id: u64, cluster: u64, others: &[u64], last: Option<EntryId>) {
 fn apply(dir: &Path, keys: Vec<MasterKey>) -> Result<(), Failure> {
     // Faulty entries are harmless if the snapshot covers them.
     let options = Options::new().on_damage(OnDamage::Faulty).snapshots_kept(usize::MAX).keys(keys);
-    let (mut log, _) =
-        Log::open(dir, options.keep_digests()).map_err(settings::encryption::explain)?;
+    let (mut log, _) = Log::open(dir, options).map_err(settings::encryption::explain)?;
     let covered = log.snapshot_mark().map(|mark| mark.id.index);
     if let Some(entry) = log.faulty_entries().iter().find(|entry| Some(entry.id.index) > covered) {
         let (index, dir) = (entry.id.index, shell::path(dir));

@@ -363,7 +363,6 @@ fn node_config(
             .create_if_missing(settings.create)
             .segment_size(settings.segment_bytes)
             .compression(settings.compression)
-            .digests(settings.digests)
             .keys(keys),
         snapshot_every_bytes: settings.snapshot_every_bytes,
         keep_behind: settings.keep_behind,

@@ -149,10 +149,6 @@ pub(crate) struct Settings {
     /// open an unencrypted log after that [default: false]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     compression: Option<bool>,
-    /// Write a digest with each batch of the log. Set it to false while you may still go back to
-    /// release 0.1.6, which cannot open such a log [default: true]
-    #[arg(long, value_name = "BOOL", value_parser = values::boolean)]
-    digests: Option<bool>,
     /// The least severe events to print on standard error: error, warn, info or debug [default: info]
     #[arg(long, value_name = "LEVEL", value_parser = values::level)]
     log_level: Option<Level>,
@@ -204,7 +200,6 @@ pub(crate) struct NodeSettings {
     pub(crate) access: AccessSettings,
     pub(crate) key_files: KeyFiles,
     pub(crate) compression: bool,
-    pub(crate) digests: bool,
 }
 
 /// The files for TLS between nodes.
@@ -318,7 +313,6 @@ impl Settings {
             access: self.access.or(other.access),
             key_files: self.key_files.or(other.key_files),
             compression: self.compression.or(other.compression),
-            digests: self.digests.or(other.digests),
         }
     }
 
@@ -387,7 +381,6 @@ impl Settings {
             access: self.access,
             key_files: self.key_files,
             compression: self.compression.unwrap_or(false),
-            digests: self.digests.unwrap_or(true),
             hosts,
             peers,
         };

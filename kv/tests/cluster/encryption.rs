@@ -338,21 +338,6 @@ fn a_restore_encrypts_under_the_given_key_whatever_the_backups_mode() {
 }
 
 #[test]
-fn a_node_writes_digests_unless_they_are_turned_off() {
-    let mut nodes = Nodes::new(2);
-    for (id, flags, has_digests) in [(1, "--create", true), (2, "--create --digests false", false)]
-    {
-        nodes.start(id, &[id], flags);
-        nodes.write_canaries(id);
-        nodes.stop(id);
-        let segment = nodes.path(&id.to_string()).join(hardlog::layout::segment_name(1));
-        // The digests are bit 4 of the incompatible features; see `docs/format.md`.
-        let features = fs::read(segment).unwrap()[24];
-        assert_eq!(features & (1 << 4) != 0, has_digests);
-    }
-}
-
-#[test]
 fn an_unusable_key_file_prevents_startup() {
     let nodes = Nodes::new(1);
     fs::write(nodes.path("short.key"), "s3cret\n").unwrap();

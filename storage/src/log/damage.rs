@@ -60,7 +60,7 @@ impl Log {
     ///
     /// If all terms are 0, neither the id nor the checksum identifies the entry, so the digest of its
     /// batch must confirm the copy. If several payloads of that batch are damaged, refill them with
-    /// one [`Batch`]. A segment without [digests](crate::Options::digests) cannot confirm anything:
+    /// one [`Batch`]. A segment without digests cannot confirm anything:
     /// refill only entries there that both nodes know to be committed.
     ///
     /// ```

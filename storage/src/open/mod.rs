@@ -162,9 +162,6 @@ pub(crate) fn open_locked(
         diagnosis.newest.check_group0(&*fs)?;
     }
     options.on_damage = diagnosis.on_damage;
-    if options.open_arguments.keeps_digests {
-        options.digests = diagnosis.newest.segment.header.has_digests;
-    }
     preserved::preserve(&*fs, &diagnosis.inventory, &diagnosis.newly_corrupt);
     let corrupt = diagnosis.newest.corrupt_groups.clone();
     let (wal, mut report) = commit(fs, options, diagnosis)?;

@@ -34,7 +34,6 @@ pub struct Options {
     pub(crate) snapshot_chunk: u32,
     pub(crate) create_if_missing: bool,
     pub(crate) reuse_files: usize,
-    pub(crate) digests: bool,
     pub(crate) weak_sync: bool,
     pub(crate) write_through: bool,
     pub(crate) envelope: Settings,
@@ -66,7 +65,6 @@ impl Default for Options {
             snapshot_chunk: 1 << 20,
             create_if_missing: false,
             reuse_files: 2,
-            digests: true,
             weak_sync: false,
             write_through: false,
             envelope: Settings::default(),
@@ -173,8 +171,7 @@ impl Options {
         write_through: bool,
         /// The number of files that may wait in `tmp/` to become segments, including the next one;
         /// 2 by default, and at most 64. With 0, each trimmed file is deleted, but the file for the
-        /// next segment is still preallocated. Without [digests](Self::digests), only an encrypted
-        /// log recycles files.
+        /// next segment is still preallocated.
         ///
         /// Syncs in a new file are slower or, if it is zero-filled first, every byte is written
         /// twice. Recycling the file of a trimmed segment avoids both. 2 files are enough if about
@@ -183,13 +180,6 @@ impl Options {
         /// Waiting files occupy space that a trim would otherwise free, and trimmed payloads remain
         /// in recycled files until they are overwritten.
         reuse_files: usize,
-        /// Whether the batches of new segments have digests; true by default. Recovery needs them to
-        /// detect every torn write of payloads or slot values that contain their own CRC-32.
-        ///
-        /// Releases before 0.1.7 refuse a log that has such a segment. Turn this off only while you
-        /// may have to go back to one of them; see `docs/upgrading.md` in the repository. The option
-        /// can change at any open.
-        digests: bool,
     }
 
     /// The largest batch, and therefore the largest entry, in bytes: at least 4 KiB, and lowered to

@@ -11,8 +11,6 @@ use crate::{fs::SyncPoint, hard_state::data_loss::InheritedLoss};
 pub(crate) struct OpenArguments {
     /// Set by a repair, which leaves it to a later open to record the loss of a backup copy.
     pub(crate) keeps_backup_marker: bool,
-    /// See [`Options::keep_digests`].
-    pub(crate) keeps_digests: bool,
     /// Whether an open fails if the marked snapshot is missing.
     pub(crate) needs_snapshot: bool,
     /// The losses that an open records, by the key of their group.
@@ -21,12 +19,7 @@ pub(crate) struct OpenArguments {
 
 impl Default for OpenArguments {
     fn default() -> Self {
-        Self {
-            keeps_backup_marker: false,
-            keeps_digests: false,
-            needs_snapshot: true,
-            inherited_losses: BTreeMap::new(),
-        }
+        Self { keeps_backup_marker: false, needs_snapshot: true, inherited_losses: BTreeMap::new() }
     }
 }
 
@@ -53,15 +46,6 @@ impl Default for TestSwitches {
 }
 
 impl Options {
-    /// For tools: an open takes [`Options::digests`] from the newest segment. Only the application
-    /// knows whether the log must stay readable for an earlier release.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn keep_digests(mut self) -> Self {
-        self.open_arguments.keeps_digests = true;
-        self
-    }
-
     /// Omits one sync, so that crash tests can show that they detect the resulting loss. It has no
     /// effect without the Cargo feature `sim`.
     #[doc(hidden)]

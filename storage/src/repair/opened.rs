@@ -81,7 +81,7 @@ pub(super) fn open_log(
 
 /// Returns the options with which a tool opens a directory that has this encoding.
 pub(super) fn offline_options(encoding: &Encoding, options: &Options) -> Options {
-    let mut options = options_for(encoding, options).background(false).keep_digests();
+    let mut options = options_for(encoding, options).background(false);
     options.open_arguments.keeps_backup_marker = true;
     // Only the application knows how many snapshots it keeps, and no plan lists their deletion.
     options.snapshots_kept(usize::MAX)

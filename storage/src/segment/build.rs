@@ -35,12 +35,6 @@ use crate::{
     },
 };
 
-/// Returns whether a segment may use a recycled file. A torn write there can leave old bodies with
-/// the CRCs of the new ones. A digest reveals that, and ciphertexts have equal CRCs only by chance.
-pub(crate) fn may_recycle(has_digests: bool, mode: Mode) -> bool {
-    has_digests || mode == Mode::Encrypted
-}
-
 /// A file in `tmp/` that will become a segment.
 #[derive(Debug)]
 pub(crate) struct BlankFile {
@@ -162,9 +156,6 @@ impl NewSegment {
 
     /// Starts a segment that follows the batch `seq`. The creation time, the compatible features
     /// and the initial synced length in `header` are replaced.
-    ///
-    /// # Panics
-    /// If `blank` is recycled, and such a segment [may not](may_recycle) use it.
     pub(crate) fn empty(
         fs: &dyn Fs,
         blank: &BlankFile,
@@ -176,11 +167,7 @@ impl NewSegment {
         let len = blank.len;
         let created = u64::try_from(fs.now().as_nanos()).unwrap_or(u64::MAX);
         let recycled = blank.recycled;
-        assert!(
-            !recycled || may_recycle(header.has_digests, header.mode()),
-            "segment {} could not tell its batches from those of a recycled file",
-            header.id
-        );
+        assert!(header.has_digests || !recycled, "only digests reveal a torn write in an old file");
         let has_sound_rows = header.confines_damage();
         let header = SegmentHeader {
             created,

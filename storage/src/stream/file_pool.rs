@@ -33,7 +33,7 @@ use crate::{
     options::{Options, ReadMode},
     segment::{
         Segment,
-        build::{BlankFile, may_recycle},
+        build::BlankFile,
         deleted::{Pace, empty},
         header::BATCHES_OFFSET,
         zeros,
@@ -128,11 +128,9 @@ impl TrimmedFile {
 
 impl FilePool {
     pub(crate) fn new(fs: &Arc<dyn Fs>, options: &Options) -> Self {
-        let reuse_files =
-            if may_recycle(options.digests, options.mode()) { options.reuse_files } else { 0 };
         Self {
             fs: Arc::clone(fs),
-            options: options.clone().reuse_files(reuse_files),
+            options: options.clone(),
             file_len_max: options.segment_size,
             ready: Vec::new(),
             waiting: Vec::new(),

@@ -1,5 +1,5 @@
-//! Format compatibility for digests: their fixtures in `tests/fixtures/digests/`, the first segment
-//! with digests in a log of an earlier release, and the way back.
+//! Format compatibility for digests: their fixtures in `tests/fixtures/digests/`, and the first
+//! segment with digests in a log of an earlier release.
 //!
 //! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
 
@@ -11,7 +11,7 @@ use hardlog::{
         Dir,
         sim::{Model, Rng, SimFs},
     },
-    repair::{ApplyOptions, RepairOptions, acknowledge_losses, apply},
+    repair::{ApplyOptions, RepairOptions, apply},
 };
 use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_tests::evidence::{self, DIGESTS};
@@ -22,13 +22,12 @@ use super::{
     find, groups, list_fixtures, load, make_missing, options, read_by_python,
 };
 
-const BUILDERS: [FixtureBuilder; 7] = [
+const BUILDERS: [FixtureBuilder; 6] = [
     ("all-kinds", super::all_kinds),
     ("recycled", super::reused_file),
     ("groups", groups::all_kinds),
     ("packed", super::packed::all_kinds),
     ("encrypted", super::envelopes::encrypted),
-    ("switched", switched),
     ("torn-with-equal-crcs", torn_with_equal_crcs),
 ];
 
@@ -112,56 +111,21 @@ fn every_earlier_fixture_gets_digests_and_survives_a_power_cut_at_each_step() {
     assert!(upgraded_count >= 27, "{upgraded_count}");
 }
 
-/// Whether no segment has the feature bit, and no batch header has anything in its digest field.
-fn is_readable_by_earlier_releases(sim: &SimFs) -> bool {
-    evidence::segments(sim).iter().all(|segment| {
-        let bytes = sim.read_file(Dir::Root, &segment.name).unwrap();
-        let has_bit = evidence::incompatible_features(&bytes).unwrap() & DIGESTS != 0;
-        assert!(segment.headers.iter().all(|header| (header.digest != 0) == has_bit));
-        !has_bit
-    })
-}
-
 #[test]
-fn without_the_option_a_log_loses_its_digests_as_it_is_trimmed() {
+fn a_repair_of_a_log_without_digests_writes_them() {
     let sim = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(sim.clone()), options()).unwrap();
-    append(&mut log, 1..60, 1, 900);
-    // The open copies the unsynced batches.
-    let sim = sim.kill_image();
-    let (mut log, report) = Log::open_on(Arc::new(sim.clone()), options().digests(false)).unwrap();
-    assert!(report.batches_again > 0 && features(&sim) & DIGESTS == 0, "{report}");
-    assert!(!is_readable_by_earlier_releases(&sim));
-    append(&mut log, 60..120, 1, 900);
-    log.trim_prefix(100).unwrap();
+    append(&mut log, 1..6, 1, 100);
     log.close().unwrap();
-    assert!(is_readable_by_earlier_releases(&sim));
-    let (log, _) = Log::open_on(Arc::new(sim), options()).unwrap();
-    assert!((100..120).all(|index| log.at(index).unwrap() == entry(index, 1, 900)));
-}
-
-#[test]
-fn the_offline_tools_neither_add_nor_remove_digests() {
-    for digests in [false, true] {
-        let sim = SimFs::new(1);
-        let shared = Arc::new(sim.clone());
-        let mut log = Log::create_on(shared.clone(), options().digests(digests)).unwrap();
-        append(&mut log, 1..6, 1, 100);
-        log.close().unwrap();
-        let (name, at) = find(&sim, &entry(5, 1, 100));
-        sim.flip_bit(Dir::Root, &name, at, 0);
-        let options = options().digests(!digests);
-        let how = ApplyOptions {
-            accept: Some(5..=5),
-            options: options.clone(),
-            ..ApplyOptions::default()
-        };
-        apply(&(shared.clone() as _), &RepairOptions::default(), &how).unwrap();
-        assert_eq!(is_readable_by_earlier_releases(&sim), !digests, "after a repair");
-        acknowledge_losses(shared, &options, &[None]).unwrap();
-        assert_eq!(features(&sim) & DIGESTS != 0, digests);
-        assert_eq!(is_readable_by_earlier_releases(&sim), !digests);
-    }
+    let (name, at) = find(&sim, &entry(5, 1, 100));
+    let mut bytes = sim.read_file(Dir::Root, &name).unwrap();
+    evidence::remove_digests(&mut bytes);
+    sim.write_file(Dir::Root, &name, &bytes);
+    sim.flip_bit(Dir::Root, &name, at, 0);
+    let how = ApplyOptions { accept: Some(5..=5), options: options(), ..ApplyOptions::default() };
+    apply(&(Arc::new(sim.clone()) as _), &RepairOptions::default(), &how).unwrap();
+    assert_eq!(features(&sim) & DIGESTS, DIGESTS);
+    assert_eq!(contents(&open(&sim).unwrap())[0].len(), 4);
 }
 
 #[test]
@@ -176,19 +140,6 @@ pub(super) fn dump(sim: &SimFs) -> String {
 }
 
 // ---- fixture generators
-
-/// A single log whose segments alternately have digests and have none.
-fn switched() -> SimFs {
-    let sim = SimFs::new(51);
-    Log::create_on(Arc::new(sim.clone()), options().digests(false)).unwrap().close().unwrap();
-    for (first, digests) in [(1, true), (4, false), (7, true)] {
-        let options = options().carry(false).digests(digests);
-        let (mut log, _) = Log::open_on(Arc::new(sim.clone()), options).unwrap();
-        append(&mut log, first..first + 3, 1, 900);
-        log.close().unwrap();
-    }
-    sim
-}
 
 /// An entry and both copies of a promise in the last write have other bytes with the same CRC.
 fn torn_with_equal_crcs() -> SimFs {

@@ -188,13 +188,9 @@ fn the_repair_of_a_truncated_copy_never_suggests_voting_again() {
 
 /// Writes a log with 31 committed entries to `n1`. Returns the path of its only segment.
 fn elections(home: &std::path::Path) -> std::path::PathBuf {
-    elections_with(home, true)
-}
-
-fn elections_with(home: &std::path::Path, digests: bool) -> std::path::PathBuf {
     // The offsets in a real file would depend on the size of the system's pages.
     let disk = SimFs::new(1);
-    let options = Options::new().segment_size(256 << 10).background(false).digests(digests);
+    let options = Options::new().segment_size(256 << 10).background(false);
     let mut log = hardlog::Log::create_on(Arc::new(disk.clone()), options).expect("create the log");
     for term in 1..=31 {
         log.save_vote(term, 1).expect("save the vote");
@@ -236,12 +232,8 @@ pub(crate) fn cut_in_payload(segment: &std::path::Path) {
 
 /// Creates `n1` with a group, and lets an open record that both logs may have lost their votes.
 pub(crate) fn record_lost_votes(home: &std::path::Path) {
-    record_lost_votes_with(home, true);
-}
-
-fn record_lost_votes_with(home: &std::path::Path, digests: bool) {
-    let options = || logs::options().digests(digests);
-    elections_with(home, digests);
+    let options = logs::options;
+    elections(home);
     let (groups, _) = Groups::open(home.join("n1"), options()).expect("open the log");
     let mut group = groups.add(7).expect("add a group");
     group.append_commands(1, [PAYLOAD]).expect("append an entry");
@@ -271,38 +263,6 @@ fn an_import_keeps_the_record_of_a_loss() {
         let log = log.expect("open the log");
         assert_eq!((log.data_loss(), log.maybe_lost()), (Some(hardlog::DataLoss::Vote), Some(1)));
     }
-}
-
-/// `HARDLOG_EARLIER_TOOL` is the wal-tool of a release that does not know the record of losses.
-#[test]
-#[ignore = "needs the program of an earlier release"]
-fn a_downgrade_keeps_a_log_with_a_recorded_loss() {
-    let program = std::env::var_os("HARDLOG_EARLIER_TOOL").expect("set HARDLOG_EARLIER_TOOL");
-    let home = tempfile::tempdir().expect("create a temporary directory");
-    let home = home.path();
-    record_lost_votes_with(home, false);
-    let entries = |export: &[u8]| {
-        let rows = text(export).lines().map(str::to_owned).collect::<Vec<_>>();
-        rows.into_iter().filter(|row| row.contains(r#""row":"entry""#)).collect::<Vec<_>>()
-    };
-    let before = entries(&tool(home, "export n1").stdout);
-    assert!(!before.is_empty());
-    // The repair only opens the log, which writes a new State.
-    fs::write(home.join("n1/tmp/00000000000000000099.wal"), "").expect("write the file");
-    let earlier = |arguments: &str| {
-        let mut command = std::process::Command::new(&program);
-        let output = command.current_dir(home).args(arguments.split(' ')).output().expect("run it");
-        assert!(code(&output) <= 1, "{arguments}: {output:?}");
-        output.stdout
-    };
-    let plan: serde_json::Value =
-        serde_json::from_slice(&earlier("repair n1 --json")).expect("parse the plan");
-    let digest = plan["digest"].as_str().expect("the plan has a digest");
-    let applied = text(&earlier(&format!("repair n1 --apply --plan-digest {digest}")));
-    assert!(applied.contains("open the log"), "{applied}");
-    assert_eq!(entries(&earlier("export n1")), before);
-    let (groups, _) = Groups::open(home.join("n1"), logs::options()).expect("upgrade again");
-    assert_eq!(groups.get(7).expect("open the group").maybe_lost(), Some(1));
 }
 
 #[test]

@@ -9,13 +9,8 @@ use hardlog::{
     layout::{index_name, segment_name, snapshot_name},
 };
 
-thread_local! {
-    /// Whether the logs of this test have digests. Releases before 0.1.7 refuse those.
-    pub(crate) static DIGESTS: Cell<bool> = const { Cell::new(true) };
-}
-
 pub(crate) fn options() -> Options {
-    Options::new().segment_size(64 << 10).background(false).reuse_files(2).digests(DIGESTS.get())
+    Options::new().segment_size(64 << 10).background(false).reuse_files(2)
 }
 
 /// Entries of the form `set key-7 …`, padded to about 300 bytes so that small segments fill

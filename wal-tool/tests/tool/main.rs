@@ -4,7 +4,6 @@
 //! the real file system.
 
 mod agreement;
-mod before_digests;
 mod codes;
 mod copies;
 mod directories;

@@ -6,15 +6,14 @@ use hardlog_effort::payloads::Payloads;
 use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
 use serde_json::json;
 
-use crate::{code, directories::DIGESTS, drills, keys, text, tool};
+use crate::{code, drills, keys, text, tool};
 
 /// Region 1 fits its slot. Region 2 has a companion, and later changes in its slot.
 pub(crate) fn write(dir: &Path) -> Engine {
     let mut config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
     // Some tests look for a value in the files.
     config.batch_compression_threshold = ReadableSize(0);
-    let adjust = |options: hardlog::Options| options.digests(DIGESTS.get());
-    let engine = Engine::open_with_options(config, adjust).expect("open the engine");
+    let engine = Engine::open(config).expect("open the engine");
     let large = "0123456789".repeat(30);
     let batches = [
         vec![(1, "\x01vote", Some("n2")), (2, "a", Some("old")), (2, "b", Some("old"))],

@@ -61,7 +61,6 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Command> {
 fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
     let config = Config { dir: command.dir, ..Config::default() };
     let options = config.to_options().keys(command.key_file.map(MasterKey::from_file).transpose()?);
-    let options = options.keep_digests();
     // The node's own configuration decides whether the directory becomes a compressed one.
     Engine::resolve(config, options.compression(false), &command.resolution)?;
     let _ = writeln!(io::stdout(), "The directory opens. Start the node.");

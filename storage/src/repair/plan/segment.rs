@@ -142,7 +142,8 @@ fn new_header(
     id: SegmentId,
     predecessor: Option<Predecessor>,
 ) -> SegmentHeader {
-    SegmentHeader { id, predecessor, encoding: store.codec.encoding(), ..store.newest().header }
+    let encoding = store.codec.encoding();
+    SegmentHeader { id, predecessor, encoding, has_digests: true, ..store.newest().header }
 }
 
 /// Returns the State row of a group whose batches are copied: its state at the end of the

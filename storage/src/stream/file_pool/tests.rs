@@ -417,30 +417,6 @@ fn a_full_disk_empties_the_pool() {
     assert_readable(&log);
 }
 
-#[test]
-fn a_file_is_recycled_only_into_a_segment_with_digests_or_encryption() {
-    for digests in [false, true] {
-        let fs = SimFs::new(1);
-        let mut log = create(&fs, options());
-        fill(&mut log);
-        fill(&mut log);
-        trim(&mut log);
-        drop(log);
-        // The pool of the earlier open is not adopted, and later trims do not refill it.
-        let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options().digests(digests)).unwrap();
-        let mut recycled_count = 0;
-        for _ in 0..5 {
-            let header = header(&fs, active_id(&log));
-            assert_eq!(header.has_digests, digests);
-            recycled_count += usize::from(header.recycled);
-            fill(&mut log);
-            trim(&mut log);
-        }
-        assert_eq!(recycled_count > 0, digests);
-        assert_eq!(pool_files(&fs).is_empty(), !digests);
-    }
-}
-
 /// The background worker promptly recycles a trimmed file.
 #[test]
 fn the_next_segment_after_a_trim_uses_the_trimmed_file() {

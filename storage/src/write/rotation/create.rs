@@ -269,7 +269,7 @@ impl<'a> SegmentFactory<'a> {
             recycled: false,
             has_sound_rows: false,
             guards_end: false,
-            has_digests: self.options.digests,
+            has_digests: true,
             format,
             encoding: self.codec.encoding(),
         })

@@ -264,7 +264,7 @@ fn import_into_log(
     if is_marked {
         return Ok(ImportOutcome::Replaced);
     }
-    let (mut log, report) = Log::open(dir, options.keep_digests()).inspect_err(|e| {
+    let (mut log, report) = Log::open(dir, options).inspect_err(|e| {
         // A process that has opened the log meanwhile may have a file of the same name.
         if !existed && !matches!(e, Error::Locked { .. }) {
             // DURABILITY: no sync. A snapshot without a mark is harmless if it reappears.

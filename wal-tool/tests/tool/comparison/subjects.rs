@@ -12,9 +12,8 @@ use crate::{directories as logs, fixtures, run, text, values};
 pub(super) const DAMAGE_KINDS: [&str; 10] =
     ["bit", "block", "head", "payload", "header", "cut", "missing", "index", "snapshot", "torn"];
 
-/// Creates the directories below `root`. Only some fixtures have a format that is newer than 0.1.6.
+/// Creates the directories below `root`.
 pub(super) fn create(root: &Path) -> Vec<PathBuf> {
-    logs::DIGESTS.set(false);
     let mut homes = Vec::new();
     let mut add = |name: &str, replica: &SimFs, write_log: &dyn Fn(&Path)| {
         let home = root.join(name);
