@@ -285,22 +285,10 @@ fn the_numbers_of_the_slot_classes_are_as_documented() {
 
 #[test]
 fn the_slots_that_record_a_lost_vote_are_as_documented() {
-    let mut state = LogState::new(1);
-    let recognized: [(u64, &[u8]); 3] =
-        [(slots::NODE_SLOT, &[1; 17]), (slots::FIRST_MEMBERS_SLOT, &[]), (RECOVERY_SLOT, &[])];
-    for (key, value) in recognized {
-        state.set_slot(key, slot(key, Class::Ordered, value));
-    }
-    state.mark_vote_in_doubt(&Codec::default(), LOG_ID).expect("needs no random bytes");
-    let describe = |key| match state.slots.get(&key).expect("the slot is set") {
-        found if found.value != slot(key, found.class, slots::VOTE_IN_DOUBT).value => "no such",
-        Slot { class: Class::Ordered, .. } => "an ordered",
-        Slot { class: Class::Promise, .. } => "a promise",
-    };
     check_phrases(&[
-        format!("stores the byte `{:02x}` in a slot", slots::VOTE_IN_DOUBT[0]),
-        format!("| {}, {} slot |", slots::ABSTAIN_SLOT, describe(slots::ABSTAIN_SLOT)),
-        format!("| {}, {} slot |", near_max(RECOVERY_SLOT), describe(RECOVERY_SLOT)),
+        format!("the byte `{:02x}` in one of these slots", slots::VOTE_IN_DOUBT[0]),
+        format!("| {}, a promise slot |", slots::ABSTAIN_SLOT),
+        format!("| {}, an ordered slot |", near_max(RECOVERY_SLOT)),
         format!("Slots {} and {} are ordered", slots::NODE_SLOT, slots::FIRST_MEMBERS_SLOT),
         format!("promise slot {} takes its place", slots::REPAIRED_SLOT),
     ]);

@@ -3,8 +3,7 @@
 use hardlog::{DataLoss, Log, LogReader};
 
 /// The metadata slot that is non-empty while a node is recovering. Unlike `maybe_lost`, it is not
-/// cleared by a trim. It exists from a node's first start, so that an open or a repair can record a
-/// lost vote in it.
+/// cleared by a trim. It exists from a node's first start.
 pub const RECOVERY_SLOT: u64 = u64::MAX;
 
 /// What a log may have lost.

@@ -25,7 +25,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::{Debug, Display},
+    fmt::Debug,
     time::{Duration, Instant},
 };
 
@@ -36,8 +36,6 @@ pub use crate::loss::RECOVERY_SLOT;
 
 /// The value of [`RECOVERY_SLOT`] if the end of the log may be lost.
 pub(crate) const TAIL_LOST: &[u8] = &[1];
-/// The value of [`RECOVERY_SLOT`] if a vote may be lost as well.
-pub(crate) const VOTE_LOST: &[u8] = &[2];
 
 /// How long a recovering node waits for an absent voter by default.
 pub const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -48,38 +46,21 @@ pub fn is_needed(log: &Log) -> bool {
     Loss::of(log) != Loss::None
 }
 
-/// Whether the log may have lost a vote. No node may run on such a log.
-#[must_use]
-pub fn is_vote_lost(log: &Log) -> bool {
-    Loss::of(log) == Loss::Vote
-}
-
 /// The batch that creates [`RECOVERY_SLOT`], or `None` if the log has that slot.
 #[must_use]
-pub fn reserve_batch(log: &Log) -> Option<Batch> {
+pub(crate) fn reserve_batch(log: &Log) -> Option<Batch> {
     let mut batch = Batch::new();
     // DURABILITY: needs no sync. The sync of the node's next vote includes it.
     batch.save_meta(RECOVERY_SLOT, Class::Ordered, Vec::new());
     log.meta(RECOVERY_SLOT).is_none().then_some(batch)
 }
 
-/// Reports that a [`reserve_batch`] could not be written. The node still starts, because it could
-/// not free a full disk otherwise.
-pub fn warn_unreserved(error: &dyn Display) {
-    tracing::warn!(
-        %error,
-        "cannot create the recovery slot; until a later start does, the log cannot record a lost \
-         vote"
-    );
-}
-
-/// The batch that records the start of a recovery. It preserves the record of a lost vote.
+/// The batch that records the start of a recovery. The log must have lost no vote.
 #[must_use]
-pub fn begin_batch(log: &Log) -> Batch {
-    let value = if is_vote_lost(log) { VOTE_LOST } else { TAIL_LOST };
+pub fn begin_batch() -> Batch {
     let mut batch = Batch::new();
     // DURABILITY: needs no sync. A later trim cannot become durable without this batch.
-    batch.save_meta(RECOVERY_SLOT, Class::Ordered, value);
+    batch.save_meta(RECOVERY_SLOT, Class::Ordered, TAIL_LOST);
     batch
 }
 

@@ -102,7 +102,7 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
         backend.check_loss()?;
         let mut rule = None;
         if backend.needs_recovery() {
-            backend.write_with(|_, log| log.write(&recovery::begin_batch(log))).await?;
+            backend.write_with(|_, log| log.write(&recovery::begin_batch())).await?;
             rule = Some(Recovery::new(id.clone(), MISSED_PROBES_MAX));
         }
         Ok(Self {

@@ -1,16 +1,14 @@
-//! Reads and writes the slots in which hardlog-raft and the adapters record a loss.
+//! Reads the slots in which hardlog-raft and the adapters record a loss.
 //!
-//! State has its own record of losses. Earlier releases look for a loss only in these slots, and
-//! their logs record it nowhere else.
+//! State has its own record of losses. The logs of the first releases have theirs only in these slots.
 
 use bytes::Bytes;
 
-use super::{is_identity, is_raft_node};
+use super::is_raft_node;
 use crate::{
-    batch::{Batch, Class, Slot, state::LogState},
+    batch::{Batch, Class, state::LogState},
     entry::LogId,
     envelope::Codec,
-    error::Result,
     hard_state::{
         data_loss::DataLoss,
         slots::{
@@ -25,12 +23,6 @@ use crate::{
 pub(crate) const RECOVERY_SLOT: u64 = u64::MAX;
 /// The value of [`RECOVERY_SLOT`] if entries may be lost, but no vote.
 const TAIL_IN_DOUBT: &[u8] = &[1];
-
-/// Whether [`LogState::mark_vote_in_doubt`] may set the `Ordered` slot `key`. A later batch could
-/// then replace that record.
-pub(crate) const fn is_ordered_loss_slot(key: u64) -> bool {
-    key == RECOVERY_SLOT
-}
 
 /// Adds to `batch` what the adapters' `accept_lost_vote` writes, if their slot records a lost vote.
 /// `in_slots` is the result of [`DataLoss::in_slots`].
@@ -72,69 +64,11 @@ impl DataLoss {
 }
 
 impl LogState {
-    /// Records that a vote may have been lost. If the log is that of a `hardlog-raft` node or of an
-    /// adapter, also sets the slot that earlier releases read. `log_id` is that of the group.
-    ///
-    /// # Errors
-    /// As [`Slot::encode`].
-    pub(crate) fn mark_vote_in_doubt(&mut self, codec: &Codec, log_id: LogId) -> Result<()> {
-        self.record_loss(DataLoss::Vote);
-        if self.belongs_to_raft_node(codec, log_id)
-            && self.slot_class(ABSTAIN_SLOT) != Some(Class::Ordered)
-        {
-            let value = VOTE_IN_DOUBT.into();
-            let slot = Slot::encode(codec, log_id, ABSTAIN_SLOT, Class::Promise, &value)?;
-            self.set_slot(ABSTAIN_SLOT, slot);
-        }
-        let recovery = self.recovery_value(codec, log_id);
-        if recovery.is_some_and(|value| value.is_empty() || value == TAIL_IN_DOUBT) {
-            self.mark_ordered_loss_slot(codec, log_id)?;
-        }
-        Ok(())
-    }
-
-    /// Stores [`VOTE_IN_DOUBT`] in [`RECOVERY_SLOT`].
-    ///
-    /// # Errors
-    /// As [`Slot::encode`].
-    pub(crate) fn mark_ordered_loss_slot(&mut self, codec: &Codec, log_id: LogId) -> Result<()> {
-        let value = VOTE_IN_DOUBT.into();
-        let slot = Slot::encode(codec, log_id, RECOVERY_SLOT, Class::Ordered, &value)?;
-        self.set_slot(RECOVERY_SLOT, slot);
-        Ok(())
-    }
-
     /// Returns whether [`RECOVERY_SLOT`] records that a vote may have been lost.
-    pub(crate) fn is_ordered_loss_slot_marked(&self, codec: &Codec, log_id: LogId) -> bool {
-        self.recovery_value(codec, log_id).is_some_and(|value| value == VOTE_IN_DOUBT)
-    }
-
-    /// Returns the slot for which [`is_ordered_loss_slot`] holds, if the log has it.
-    pub(crate) fn ordered_loss_slot(&self) -> Option<(u64, &Slot)> {
-        self.slots.get(&RECOVERY_SLOT).map(|slot| (RECOVERY_SLOT, slot))
-    }
-
-    fn recovery_value(&self, codec: &Codec, log_id: LogId) -> Option<Bytes> {
-        let slot = self.slots.get(&RECOVERY_SLOT).filter(|slot| slot.class == Class::Ordered)?;
-        slot.decode(codec, log_id, RECOVERY_SLOT).ok()
-    }
-
-    /// Returns whether the slots are those of a `hardlog-raft` node.
-    fn belongs_to_raft_node(&self, codec: &Codec, log_id: LogId) -> bool {
-        if self.slot_class(FIRST_MEMBERS_SLOT) != Some(Class::Ordered) {
-            return false;
-        }
-        let Some(slot) = self.slots.get(&NODE_SLOT) else {
-            // A node that lost its identity starts only after a repair from peers.
-            return self.slot_class(REPAIRED_SLOT) == Some(Class::Promise);
-        };
-        // A value that cannot be decrypted may be an identity.
-        let value = slot.decode(codec, log_id, NODE_SLOT).ok();
-        slot.class == Class::Ordered && value.is_none_or(|value| is_identity(&value))
-    }
-
-    fn slot_class(&self, key: u64) -> Option<Class> {
-        self.slots.get(&key).map(|slot| slot.class)
+    pub(crate) fn has_lost_vote_in_slot(&self, codec: &Codec, log_id: LogId) -> bool {
+        let slot = self.slots.get(&RECOVERY_SLOT).filter(|slot| slot.class == Class::Ordered);
+        let value = slot.and_then(|slot| slot.decode(codec, log_id, RECOVERY_SLOT).ok());
+        value.is_some_and(|value| value == VOTE_IN_DOUBT)
     }
 }
 

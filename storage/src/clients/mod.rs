@@ -1,7 +1,6 @@
 //! What the engine knows about the slots of hardlog-raft and of the adapters.
 //!
-//! Other modules treat slots as opaque, and ask this one. `hard_state::slots` is the released path of
-//! hardlog-raft's keys.
+//! Other modules treat slots as opaque, and ask this one. `hard_state::slots` has hardlog-raft's keys.
 
 pub(crate) mod losses;
 pub(crate) mod openraft;

@@ -1,6 +1,6 @@
 //! The metadata slots that `hardlog-raft` uses.
 //!
-//! They are defined here because earlier releases look for a lost vote only in a slot. Other
+//! They are defined here because the tools and the repair recognize a node's log by them. Other
 //! applications are free to use the same keys for their own purposes: a log counts as a node's only
 //! if it has both an identity in [`NODE_SLOT`] and an ordered [`FIRST_MEMBERS_SLOT`].
 

@@ -13,7 +13,6 @@ use crate::{
         groups::{GroupNumber, changes::GroupChanges, rows::StateRow},
         state::LogState,
     },
-    clients::losses::is_ordered_loss_slot,
     entry::Index,
 };
 
@@ -48,7 +47,6 @@ pub(crate) struct Totals {
     /// The length of those that append entries.
     pub(crate) entries_len: u64,
     pub(crate) has_rewrites: bool,
-    pub(crate) sets_ordered_loss_slot: bool,
     /// The end of the first batch that truncates or resets a group whose row reports a loss.
     pub(crate) first_drop_after_loss: Option<u64>,
     /// The last index to which group 0 is trimmed or reset.
@@ -123,10 +121,7 @@ impl Totals {
             for change in group.changes.iter() {
                 match *change {
                     Change::Entries(_) => has_entries = true,
-                    Change::Meta(key, _) => {
-                        self.slot_count += 1;
-                        self.sets_ordered_loss_slot |= is_ordered_loss_slot(key);
-                    }
+                    Change::Meta(..) => self.slot_count += 1,
                     Change::Trim(to, _) if group.number == 0 => self.first = Some(to),
                     Change::Truncate(from) => self.truncate(group.number, from, record.end, rows),
                     Change::Reset(to, _) => {

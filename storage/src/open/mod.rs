@@ -228,7 +228,7 @@ struct Diagnosis {
     cache: BatchCache,
     /// The newest segment is small and ends cleanly, so its successor replaces it.
     replaces_tail: bool,
-    /// The successor copies no batch, so the newest segment must be synced; see [`must_seal_all`].
+    /// The successor copies no batch, so the newest segment must be synced.
     seals_all: bool,
     /// The effective policy for entries with corrupt payloads.
     on_damage: OnDamage,
@@ -320,7 +320,8 @@ fn begin_replay(
 struct TailPlan {
     /// The segment is intact, and so small that all of its batches can be copied.
     is_small: bool,
-    /// See [`must_seal_all`].
+    /// The successor must follow the end of valid data. State holds an `Ordered` slot as of the
+    /// sealed length, so it would lack a value that is corrupt there and only replaced later.
     seals_all: bool,
     /// The position of the record at whose end the segment can be sealed.
     proven: usize,
@@ -329,19 +330,13 @@ struct TailPlan {
 }
 
 impl TailPlan {
-    fn of(
-        fs: &dyn Fs,
-        found: &SegmentFile,
-        outline: &SegmentOutline,
-        options: &Options,
-        is_restored: bool,
-    ) -> Self {
+    fn of(fs: &dyn Fs, found: &SegmentFile, outline: &SegmentOutline, options: &Options) -> Self {
         let header = &found.header;
         let is_small = outline.condition == Condition::Intact
             && outline.batches.totals.len <= replace_max(options)
             && !(header.confines_damage() && outline.may_record_repair(header.initial_synced_len));
         let sealable = outline.last_sealable(found, fs.block());
-        let seals_all = must_seal_all(outline, sealable, is_restored);
+        let seals_all = outline.last_replacement > sealable;
         let proven = if seals_all { outline.batches.len() - 1 } else { sealable };
         let is_loaded = !seals_all && (is_small || may_be_standby(fs, outline, found.len));
         Self { is_small, seals_all, proven, is_loaded }
@@ -362,7 +357,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     }
     let is_restored = !options.open_arguments.keeps_backup_marker && is_backup_copy(fs)?;
     let TailPlan { is_small, seals_all, proven, is_loaded } =
-        TailPlan::of(fs, &found, &outline, options, is_restored);
+        TailPlan::of(fs, &found, &outline, options);
     let early = early.filter(|_| !is_loaded);
     let is_unread = early.is_none();
     let (chain, mut newest) =
@@ -383,7 +378,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let proven_end = outline.batches.kept[proven - outline.batches.released_count].end;
     let tail = Tail::new(if is_small { 0 } else { proven_end }, fs.block());
     let (base, tail) = replay_all(&mut newest, &outline, (&found, is_unread), (base_pos, tail))?;
-    apply_ending(&mut newest, &outline, &codec, is_restored)?;
+    apply_ending(&mut newest, &outline, is_restored)?;
     newest.inherit_losses(&options.open_arguments.inherited_losses);
     let mut report = report_of(&chain.segments, &outline, &newest, &inventory);
     report.is_restored = is_restored;
@@ -444,12 +439,10 @@ fn write_offsets(
 fn apply_ending(
     newest: &mut ReplayState,
     outline: &SegmentOutline,
-    codec: &Codec,
     is_restored: bool,
 ) -> Result<()> {
     let SegmentOutline { ending, hard_states, .. } = outline;
     newest.apply_hard_states(hard_states, ending.valid_end)?;
-    let log_id = newest.segment.header.log_id;
     for (&number, group) in &mut newest.groups {
         let Version { state, seq, .. } = &mut group.version;
         let loss = tail_loss(ending, hard_states, number, *seq);
@@ -458,22 +451,10 @@ fn apply_ending(
         if loss == DataLoss::Vote {
             // The successor's State stores this mark. The application therefore learns that the
             // file was truncated even if the process crashes before it reads the report.
-            state.mark_vote_in_doubt(codec, log_id.of_group(number))?;
+            state.record_loss(loss);
         }
     }
     Ok(())
-}
-
-/// Returns whether the successor must follow the end of valid data, and not the record at position
-/// `sealable`. State holds an `Ordered` slot as of the sealed length. It would therefore lack a
-/// value that [`apply_ending`] sets, or one that is corrupt there and only replaced later.
-fn must_seal_all(outline: &SegmentOutline, sealable: usize, is_restored: bool) -> bool {
-    if outline.last_replacement > sealable {
-        return true;
-    }
-    (is_restored || outline.ending.length == LengthVerdict::Truncated)
-        && (outline.rows.values().any(|row| row.state.ordered_loss_slot().is_some())
-            || outline.batches.totals.sets_ordered_loss_slot)
 }
 
 /// Whether the newest segment may be a standby file of the ballast, or hold the rewrites of an

@@ -277,7 +277,7 @@ impl Rebuild<'_> {
         let has_groups = spec.header.confines_damage();
         let mut names = Vec::new();
         while names.is_empty() || spec.logs.iter().any(|log| !log.sources.is_empty()) {
-            let rows = spec.state_rows(local)?;
+            let rows = spec.state_rows(local);
             debug_assert!(
                 !has_groups || rows.iter().map(|row| &row.number).eq(local.logs.keys()),
                 "the new segment must keep all {} groups, but has {} rows",

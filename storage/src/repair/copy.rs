@@ -16,7 +16,6 @@ use crate::{
         filter::filter_sections,
         groups::{GroupNumber, changes::GroupChange, seq_distance},
     },
-    clients::losses::is_ordered_loss_slot,
     error::Result,
     fs::Fs,
     repair::build::SegmentWriter,
@@ -92,10 +91,7 @@ pub(super) fn starts_with_final_slots(store: &Assessment, log: &AssessedLog) -> 
 fn is_superseded(section: &Section<'_>, store: &Assessment, log: &AssessedLog) -> bool {
     match section {
         Section::AcknowledgeLoss => true,
-        Section::Meta(slot) => {
-            starts_with_final_slots(store, log)
-                || (is_ordered_loss_slot(slot.key) && log.hidden.any)
-        }
+        Section::Meta(_) => starts_with_final_slots(store, log),
         _ => false,
     }
 }

@@ -75,7 +75,7 @@
 //!
 //! The checksum of an entry that fails authentication is not trusted, so the replica's entry is
 //! matched by its id alone. A slot that fails is removed, and no older value is substituted. The
-//! adapters' recovery slot is then set to record the lost vote.
+//! log then records a lost vote.
 
 mod acknowledge;
 mod apply;

@@ -14,7 +14,7 @@ use crate::{
         ledger::accept::{accept_snapshot, anchor},
     },
     batch::{Class, SnapshotMark, change::Change, state::LogState},
-    clients::{losses::is_ordered_loss_slot, openraft::OpenraftSlots},
+    clients::{losses::RECOVERY_SLOT, openraft::OpenraftSlots},
     directory::{Inventory, list_files},
     entry::{EntryId, Index, LogId},
     envelope::{Codec, Mode},
@@ -73,7 +73,7 @@ pub(crate) fn extend(
             // earlier state of its log, and reports `maybe_lost`.
             log.confirm_latest_leader();
         }
-        log.drop_invalid_slots(&store.codec, store.log_id, newest.id)?;
+        log.drop_invalid_slots(&store.codec, store.log_id, newest.id);
         log.apply_committed_slot(&store.codec, store.log_id);
     }
     store.adopt_snapshot(fs, names)?;
@@ -194,27 +194,16 @@ impl AssessedLog {
 
     /// Drops the slots whose values fail authentication. `store_id` is the id of the directory.
     /// The group then counts as corrupt in the segment `newest`.
-    fn drop_invalid_slots(
-        &mut self,
-        codec: &Codec,
-        store_id: LogId,
-        newest: SegmentId,
-    ) -> Result<()> {
+    fn drop_invalid_slots(&mut self, codec: &Codec, store_id: LogId, newest: SegmentId) {
         let log_id = store_id.of_group(self.number);
         let slots = self.ledger.state.slots.clone();
         for (key, slot) in slots.iter().filter(|(key, s)| s.decode(codec, log_id, **key).is_err()) {
             self.ledger.state.slots.remove(key);
             self.hidden.any = true;
-            // A `Promise` slot may hold the application's vote, or a record that it was lost.
-            self.hidden.vote |= slot.class == Class::Promise;
-            if is_ordered_loss_slot(*key) && slot.class == Class::Ordered {
-                // The slot may have recorded a lost vote, and a missing slot records nothing.
-                self.ledger.state.mark_ordered_loss_slot(codec, log_id)?;
-                self.hidden.vote = true;
-            }
+            // A `Promise` slot may hold the application's vote, and either a record that it was lost.
+            self.hidden.vote |= slot.class == Class::Promise || *key == RECOVERY_SLOT;
             self.lose_slot(newest, BATCHES_OFFSET, slot.class);
         }
-        Ok(())
     }
 
     /// Returns `None` unless this is a log of the openraft adapter.

@@ -11,7 +11,6 @@ use crate::{
         Dir,
         sim::{Model, Rng, SimFs},
     },
-    hard_state::slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, VOTE_IN_DOUBT},
     inspect::{Code, VerifyOptions, verify},
     layout::segment_name,
 };
@@ -55,26 +54,6 @@ fn a_segment_cut_in_the_middle_opens_and_reports_that_a_vote_may_be_lost() {
     }
 }
 
-#[test]
-fn a_raft_node_with_a_truncated_segment_is_barred_from_voting_by_the_open_itself() {
-    for is_raft in [false, true] {
-        let fs = SimFs::new(1);
-        let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
-        if is_raft {
-            log.save_as_raft_node(b"members");
-        }
-        for term in 1..=31 {
-            log.save_vote(term, 1).unwrap();
-        }
-        log.close().unwrap();
-        fs.truncate_file(Dir::Root, &segment_name(1), 70_001);
-        for _ in 0..2 {
-            let (log, _) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
-            assert_eq!(log.meta(ABSTAIN_SLOT).as_deref(), is_raft.then_some(VOTE_IN_DOUBT));
-        }
-    }
-}
-
 /// A directory that is cut in the middle of its newest segment, right after the log `key` has set
 /// `RECOVERY_SLOT` to `value`. With `is_in_state`, it did so in the previous segment instead.
 fn cut_after_recovery_slot(key: Option<u64>, value: &'static [u8], is_in_state: bool) -> SimFs {
@@ -102,41 +81,19 @@ fn cut_after_recovery_slot(key: Option<u64>, value: &'static [u8], is_in_state: 
 }
 
 #[test]
-fn an_open_records_a_truncation_in_the_recovery_slot_of_every_adapter_log() {
-    let foreign: &[u8] = b"another application's";
-    let values: [(&[u8], &[u8]); 4] = [(&[], &[2]), (&[1], &[2]), (&[2], &[2]), (foreign, foreign)];
-    for (value, wanted) in values {
+fn every_open_after_a_truncation_reports_the_lost_vote_and_changes_no_slot() {
+    for value in [&[][..], &[1], b"another application's"] {
         for (key, is_in_state) in [(None, false), (None, true), (Some(7), false), (Some(7), true)] {
             let fs = cut_after_recovery_slot(key, value, is_in_state);
             for is_first in [true, false, false] {
                 let (groups, report) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
                 assert_eq!(report.vote_maybe_lost(), is_first);
                 let log = key.map_or_else(|| groups.default_log(), |key| groups.get(key)).unwrap();
-                assert_eq!(log.meta(RECOVERY_SLOT).unwrap(), wanted, "{key:?} {is_in_state}");
+                assert_eq!(log.meta(RECOVERY_SLOT).unwrap(), value, "{key:?} {is_in_state}");
+                assert_eq!(log.data_loss(), Some(crate::DataLoss::Vote));
                 assert_eq!(log.at(1).unwrap().payload, "last");
             }
         }
-    }
-}
-
-#[test]
-fn a_truncation_keeps_the_slots_of_an_application_that_uses_the_keys_of_a_raft_node() {
-    for first in [None, Some(&b"version 3"[..]), Some(&[7; 17])] {
-        let fs = SimFs::new(1);
-        let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
-        if let Some(value) = first {
-            log.save_meta(NODE_SLOT, Class::Ordered, value).unwrap();
-        }
-        log.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, b"region").unwrap();
-        log.save_meta(ABSTAIN_SLOT, Class::Promise, b"epoch 9").unwrap();
-        for term in 1..=31 {
-            log.save_vote(term, 1).unwrap();
-        }
-        log.close().unwrap();
-        fs.truncate_file(Dir::Root, &segment_name(1), 70_001);
-        let (log, report) = Log::open_on(Arc::new(fs), options()).unwrap();
-        assert!(report.vote_maybe_lost());
-        assert_eq!(log.meta(ABSTAIN_SLOT).unwrap(), &b"epoch 9"[..]);
     }
 }
 

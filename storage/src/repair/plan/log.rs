@@ -524,12 +524,10 @@ impl LogPlanner<'_> {
         }
         // A repair from peers announces nothing, and refuses a log whose vote may be lost.
         let is_announced = plan.vows_doubtful && self.peer_slots.is_none();
-        if is_announced || ours.hidden.vote || self.is_truncated {
-            state.mark_vote_in_doubt(codec, log_id)?;
-        }
         // The ledger ignores the slots in the rows that follow a group's corruption.
-        if ours.is_marked_corrupt() && ours.initial.is_ordered_loss_slot_marked(codec, log_id) {
-            state.mark_ordered_loss_slot(codec, log_id)?;
+        let is_in_row =
+            ours.is_marked_corrupt() && ours.initial.has_lost_vote_in_slot(codec, log_id);
+        if is_announced || ours.hidden.vote || self.is_truncated || is_in_row {
             state.record_loss(DataLoss::Vote);
         }
         plan.vows_doubtful |= ours.is_marked_corrupt() && state.loss == Some(DataLoss::Vote);

@@ -16,7 +16,7 @@ use crate::{
         state::LogState,
     },
     entry::{EntryId, Index},
-    error::Result,
+    hard_state::data_loss::DataLoss,
     layout::SegmentId,
     repair::{copy::starts_with_final_slots, format::as_single_log},
     segment::header::{Predecessor, SegmentHeader},
@@ -119,20 +119,18 @@ impl SegmentSpec {
 
     /// Returns the segment's State rows, sorted by group number. Each has the group's index range
     /// as of the end of the predecessor segment, and the hard state that it has after the repair.
-    pub(crate) fn state_rows(&self, store: &Assessment) -> Result<Vec<StateRow<LogState>>> {
-        let rebuilt = self.logs.iter().map(|log| {
-            Ok(StateRow {
-                number: log.new_number,
-                key: log.key.unwrap_or(0),
-                last_write_seq: store.logs[&log.number].initial_write_seq,
-                corruption: None,
-                state: log.state.clone(),
-            })
+    pub(crate) fn state_rows(&self, store: &Assessment) -> Vec<StateRow<LogState>> {
+        let rebuilt = self.logs.iter().map(|log| StateRow {
+            number: log.new_number,
+            key: log.key.unwrap_or(0),
+            last_write_seq: store.logs[&log.number].initial_write_seq,
+            corruption: None,
+            state: log.state.clone(),
         });
         let copied = self.copied.iter().map(|number| unchanged_row(store, &store.logs[number]));
-        let mut rows: Vec<_> = rebuilt.chain(copied).collect::<Result<_>>()?;
+        let mut rows: Vec<_> = rebuilt.chain(copied).collect();
         rows.sort_unstable_by_key(|row| row.number);
-        Ok(rows)
+        rows
     }
 }
 
@@ -148,25 +146,19 @@ fn new_header(
 
 /// Returns the State row of a group whose batches are copied: its state at the end of the
 /// predecessor segment, with the latest hard state and record of losses.
-fn unchanged_row(store: &Assessment, log: &AssessedLog) -> Result<StateRow<LogState>> {
+fn unchanged_row(store: &Assessment, log: &AssessedLog) -> StateRow<LogState> {
     let mut state = log.initial.clone();
-    // The slots that identify the application may have been written after `initial`.
-    let mut latest = log.ledger.state.clone();
-    if log.hidden.any {
-        latest.mark_vote_in_doubt(&store.codec, store.log_id.of_group(log.number))?;
-        if let Some((key, slot)) = latest.ordered_loss_slot() {
-            // `copy_groups` omits the writes that would replace this value.
-            state.set_slot(key, slot.clone());
-        }
-    }
+    let latest = &log.ledger.state;
     if starts_with_final_slots(store, log) {
         state.slots = latest.slots.clone();
     }
-    GroupHardState::of(&latest).copy_to(&mut state);
-    state.copy_losses_from(&latest);
+    GroupHardState::of(latest).copy_to(&mut state);
+    state.copy_losses_from(latest);
+    if log.hidden.any {
+        state.record_loss(DataLoss::Vote);
+    }
     let AssessedLog { number, key, initial_write_seq: last_write_seq, .. } = *log;
-    let corruption = log.corruption();
-    Ok(StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption, state })
+    StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption: log.corruption(), state }
 }
 
 impl LogPlan {

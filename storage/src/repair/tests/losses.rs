@@ -120,7 +120,7 @@ fn a_selected_group_with_a_corrupt_payload_is_cut_before_it() {
 }
 
 #[test]
-fn a_repair_that_may_lose_a_vote_marks_the_recovery_slot_of_an_adapter() {
+fn a_repair_that_may_lose_a_vote_records_that() {
     for key in [None, Some(7)] {
         let fs = SimFs::new(1);
         let (_groups, mut log) = create(&fs, key);
@@ -131,12 +131,12 @@ fn a_repair_that_may_lose_a_vote_marks_the_recovery_slot_of_an_adapter() {
         let fs = fs.kill_image();
         fs.remove_file(Dir::Root, &newest);
         assert!(repair(&fs, RepairOptions::default().for_group(key)).plan.vows_doubtful);
-        assert_eq!(open(&fs, key).meta(RECOVERY_SLOT).unwrap(), &[2][..]);
+        assert_eq!(open(&fs, key).data_loss(), Some(crate::DataLoss::Vote));
     }
 }
 
 #[test]
-fn the_copied_batches_of_another_group_do_not_clear_its_recovery_slot() {
+fn the_copied_batches_of_another_group_do_not_clear_its_lost_vote() {
     let fs = SimFs::new(1);
     let (groups, mut log) = create(&fs, Some(7));
     let mut other = groups.add(8).unwrap();
@@ -154,7 +154,7 @@ fn the_copied_batches_of_another_group_do_not_clear_its_recovery_slot() {
     let plan = repair(&fs, RepairOptions::default().for_group(Some(7))).plan;
     assert!(plan.steps.contains(&Step::RebuildGroup(7)), "{plan:?}");
     let other = open(&fs, Some(8));
-    assert_eq!(other.meta(RECOVERY_SLOT).unwrap(), &[2][..]);
+    assert_eq!(other.data_loss(), Some(crate::DataLoss::Vote));
     assert_eq!(other.next_log_index(), 11);
 }
 

@@ -6,7 +6,6 @@ use super::*;
 use crate::{
     envelope::Encoding,
     error::{KeyError, Reason},
-    hard_state::slots::{ABSTAIN_SLOT, VOTE_IN_DOUBT},
     layout::segment_name,
     segment::{file::SegmentFile, header::SegmentHeader},
 };
@@ -177,20 +176,5 @@ fn a_rotation_can_be_repeated_after_a_crash_at_any_step() {
     // Once the open has returned, no crash brings back the need for the old key.
     for image in fs.crash_images(Model::Strict, 20, &mut Rng::new(2)) {
         assert_entries(&Log::open_on(Arc::new(image.fs), with_keys(&[2])).unwrap().0, &entries());
-    }
-}
-
-#[test]
-fn the_slot_that_recovery_sets_after_a_truncation_is_encrypted() {
-    let (fs, mut log) = create(&with_keys(&[1]));
-    log.save_as_raft_node(b"members");
-    log.append(&entries()).unwrap();
-    let end = log.wal().writer().stream.offsets().end();
-    log.close().unwrap();
-    fs.truncate_file(Dir::Root, &segment_name(1), end - 100);
-    for is_first in [true, false] {
-        let (log, report) = Log::open_on(fs.clone(), with_keys(&[1])).unwrap();
-        assert_eq!(report.vote_maybe_lost(), is_first);
-        assert_eq!(log.meta(ABSTAIN_SLOT).unwrap(), VOTE_IN_DOUBT);
     }
 }
