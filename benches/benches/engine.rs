@@ -6,7 +6,7 @@
 use std::{hint::black_box, path::Path, time::Duration};
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use hardlog::{Log, Options, ReadMode};
+use hardlog::{Log, Options, options::ReadMode};
 use hardlog_benches::{
     arrivals::Pace,
     contender::{Contender, TRIM_INTERVAL},

@@ -16,7 +16,7 @@ use std::{
 };
 
 use hardlog::{
-    fs::disk::DiskFs,
+    fs::DiskFs,
     inspect::{self, VerifyOptions},
 };
 

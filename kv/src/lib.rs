@@ -12,7 +12,6 @@
 //! without redis-cli ([`client`]), and a failover demonstration ([`demo`]).
 
 pub mod access;
-mod aliases;
 mod budget;
 pub mod certificates;
 pub mod client;
@@ -29,7 +28,6 @@ pub mod local;
 pub mod members;
 pub mod meters;
 pub mod outcome;
-#[doc(hidden)]
 mod owner;
 mod pipeline;
 pub mod query;

@@ -20,10 +20,6 @@ pub const PIPELINE_MAX: usize = 64 << 10;
 pub const IN_FLIGHT_MAX: usize = 4 << 10;
 /// The bytes of requests in flight at which the server stops reading from a connection.
 pub const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
-/// The released name of [`IN_FLIGHT_MAX`].
-pub const UNDER_WAY_MAX: usize = IN_FLIGHT_MAX;
-/// The released name of [`IN_FLIGHT_BYTES_MAX`].
-pub const UNDER_WAY_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX;
 /// The limit in KiB on the writes in flight across all connections. Each write is rounded up to a
 /// KiB, and a write above the limit runs alone. It matches the replica's capacity, so that
 /// connections wait instead of being rejected.

@@ -64,8 +64,8 @@ impl Member {
 
     /// Returns the member's record in the Raft membership.
     #[must_use]
-    pub fn record(&self) -> hardlog_raft::Member {
-        hardlog_raft::Member { address: Some(self.raft()), about: self.about() }
+    pub fn record(&self) -> hardlog_raft::membership::Member {
+        hardlog_raft::membership::Member { address: Some(self.raft()), about: self.about() }
     }
 }
 

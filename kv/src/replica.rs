@@ -20,7 +20,7 @@ pub mod raft;
 use std::{fmt, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use hardlog::{KeyId, Mode};
+use hardlog::{Mode, options::KeyId};
 pub use hardlog_raft::status::RecoveryState;
 use hardlog_raft::status::WriteBlock;
 
@@ -246,7 +246,7 @@ pub struct Status {
 #[non_exhaustive]
 pub struct Progress {
     /// Why the node does not vote normally, if it does not.
-    pub voting_restriction: Option<hardlog_raft::VotingRestriction>,
+    pub voting_restriction: Option<hardlog_raft::status::VotingRestriction>,
     /// The lowest index that a torn write may have lost, until the node has caught up.
     pub maybe_lost: Option<u64>,
     /// The absent voters that an election is waiting for, because they may hold the only copy of

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use hardlog::{
     EntryId, Log, MasterKey, Options,
-    fs::{Fs, LockState, disk::DiskFs},
+    fs::{DiskFs, Fs, LockState},
     inspect::{LiveEntries, Outcome},
     options::OnDamage,
 };

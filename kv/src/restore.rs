@@ -9,9 +9,11 @@ use std::{
 
 use hardlog::{
     Mode, Options,
-    backup::location,
     fs::Dir,
-    layout::{Classified, classify},
+    internal::{
+        layout::{Classified, classify},
+        location,
+    },
 };
 use hardlog_raft::rescue::{Restore, RestoreError};
 use serde_json::Value;

@@ -159,7 +159,7 @@ fn serve(
 /// still name a member that was replaced at its address.
 fn check_founders(settings: &NodeSettings) -> Result<(), Failure> {
     let Some((ids, address)) = shared_address(settings) else { return Ok(()) };
-    let files = hardlog::inspect::list_files(&hardlog::fs::disk::DiskFs::new(&settings.dir));
+    let files = hardlog::inspect::list_files(&hardlog::fs::DiskFs::new(&settings.dir));
     let is_new = matches!(files, Err(hardlog::Error::NotALog { .. }));
     if !is_new || !settings.create || settings.join {
         return Ok(());

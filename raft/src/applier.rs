@@ -23,7 +23,7 @@ use std::{
 
 use bytes::Bytes;
 use hardlog::{
-    Entry, EntryId, Error as LogError, Index, LogReader, SnapshotStore, snapshot::leaves_gap,
+    Entry, EntryId, Error as LogError, Index, LogReader, SnapshotStore, internal::leaves_gap,
 };
 
 use crate::{

@@ -8,9 +8,9 @@ mod snapshot;
 use std::path::Path;
 
 use bytes::Bytes;
-pub(crate) use hardlog::hard_state::slots::SEEN_SLOT;
+pub(crate) use hardlog::internal::slots::SEEN_SLOT;
 use hardlog::{
-    Batch, Class, HardState, Index, Log, Term, hard_state::slots::REPAIRED_SLOT, repair::DamagedLog,
+    Batch, Class, HardState, Index, Log, Term, internal::slots::REPAIRED_SLOT, repair::DamagedLog,
 };
 
 use self::configurations::{Found, first_membership};

@@ -83,7 +83,7 @@ impl Codec for Bincode {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use hardlog::{Entry, EntryId, SnapshotOffer};
+    use hardlog::{Entry, EntryId, snapshot::SnapshotOffer};
 
     use super::*;
     use crate::message::{AppendReply, Body, SnapshotChunk};

@@ -54,8 +54,6 @@ use std::{collections::VecDeque, hash::Hash, mem::discriminant};
 
 use hardlog::{Syncer, Ticket};
 
-#[doc(hidden)]
-pub use self::{DeferredReply as Promise, SaveTracker as Ledger};
 use crate::message::{Body, Message};
 
 /// The number of a save, counted from 1 in each run of a node. 0 denotes the recovered state.

@@ -5,12 +5,12 @@
 //! directory that a peer has rejected as wiped or rolled back never participates in Raft again.
 
 use bytes::Bytes;
-use hardlog::{Class, Error as LogError, HardState, Log, hard_state::slots};
+use hardlog::{Class, Error as LogError, HardState, Log, internal::slots};
 
 use crate::{error::Error, message::NodeId};
 
 /// The metadata slot that holds the node id and cluster id.
-pub const NODE_SLOT: u64 = slots::NODE_SLOT;
+pub(crate) const NODE_SLOT: u64 = slots::NODE_SLOT;
 
 const VERSION: u8 = 1;
 /// Follows the peer's id in `DISOWNED_SLOT` if that peer's cluster has other founders.

@@ -7,7 +7,10 @@
 //!
 //! Earlier releases send no such id, so their first chunk always starts a new transfer.
 
-use hardlog::{EntryId, Error as LogError, SnapshotOffer, SnapshotReceiver};
+use hardlog::{
+    EntryId, Error as LogError,
+    snapshot::{SnapshotOffer, SnapshotReceiver},
+};
 
 use crate::message::{NodeId, SnapshotChunk};
 

@@ -51,39 +51,31 @@
 
 // A hidden module is public because it was released. Each of its items that applications need has
 // one page, at the root or in another module.
-mod aliases;
 mod applier;
 mod apply_queue;
 mod boot;
 mod call;
 mod codec;
-#[doc(hidden)]
-pub mod config;
+mod config;
 pub mod core;
 mod driver;
-#[doc(hidden)]
-pub mod durable;
-#[doc(hidden)]
-pub mod error;
-#[doc(hidden)]
-pub mod identity;
+mod durable;
+mod error;
+mod identity;
 mod inbox;
 mod incoming_snapshot;
+#[doc(hidden)]
+pub mod internal;
 mod log_view;
-#[doc(hidden)]
-pub mod member;
+mod member;
 pub mod membership;
-#[doc(hidden)]
-pub mod message;
+mod message;
 pub mod metrics;
-#[doc(hidden)]
-pub mod node;
+mod node;
 mod origin;
 mod outgoing_snapshots;
-#[doc(hidden)]
-pub mod payload;
-#[doc(hidden)]
-pub mod ready;
+mod payload;
+mod ready;
 mod repair;
 pub mod rescue;
 mod restriction;
@@ -91,19 +83,16 @@ mod resume;
 mod role;
 mod rollback;
 pub mod sessions;
-#[doc(hidden)]
 #[cfg(feature = "sim")]
-pub mod sim;
+mod sim;
 mod snapshot_transfer;
 mod space_watch;
-#[doc(hidden)]
-pub mod state_machine;
+mod state_machine;
 pub mod status;
 mod tasks;
 pub mod trace;
 pub mod transport;
-#[doc(hidden)]
-pub mod view;
+mod view;
 
 #[doc(no_inline)]
 pub use bytes::Bytes;
@@ -120,23 +109,10 @@ pub use self::{
     state_machine::{Command, FrozenSnapshot, StateMachine},
 };
 
-// Released names and paths.
-#[doc(hidden)]
-pub use {
-    self::{
-        call::AdminError as OrderError,
-        config::Policy,
-        core::{Core, Identity, LogView, Refused, Slot},
-        member::Member,
-        membership::{Change, ChangeError, Configuration, Membership},
-        message::Message,
-        node::{ChangeRequest, Contacts, Healing, LeaderChanges, Leadership, Response},
-        ready::Ready,
-        role::RoleName,
-        status::{Cluster, ElectionWait, Follower, Health, Standing, Status, VotingRestriction},
-        trace::Tracer,
-    },
-    hardlog::{Index, RecoveryReport, Term},
+#[doc(no_inline)]
+pub use self::{
+    status::{RoleName, Status},
+    types::Policy,
 };
 
 /// The smaller types of the methods of [`Config`], [`NodeBuilder`] and [`Handle`].

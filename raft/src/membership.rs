@@ -21,8 +21,7 @@
 // These would break determinism, as in the core.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
-#[doc(hidden)]
-pub mod quorum;
+pub(crate) mod quorum;
 
 use std::collections::{BTreeMap, BTreeSet};
 

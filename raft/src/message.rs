@@ -6,7 +6,7 @@
 //! message decides whether it must wait for a sync; see [`crate::durable`].
 
 use bytes::Bytes;
-use hardlog::{Entry, EntryId, Index, SnapshotOffer, Term};
+use hardlog::{Entry, EntryId, Index, Term, snapshot::SnapshotOffer};
 use serde::{Deserialize, Serialize};
 
 /// A node's permanent identifier. A node whose disk was wiped must rejoin with a new one.

@@ -35,8 +35,6 @@ use std::{
 
 use hardlog::{Log, RecoveryReport};
 
-#[doc(hidden)]
-pub use self::RepairConfig as Healing;
 pub use self::{
     builder::NodeBuilder, changes::ChangeRequest, config::NodeConfig, futures::Response,
     handle::Handle, peers::Contacts, repair::RepairConfig,
@@ -45,7 +43,6 @@ use self::{
     iteration::Iteration, peers::Peers, repair::RepairService, safeguards::SafeguardCheck,
     start::NodeContext,
 };
-pub use crate::status::{LeaderChanges, Leadership};
 use crate::{
     call::ProposeError,
     config::Config,

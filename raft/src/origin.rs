@@ -7,7 +7,7 @@
 //! releases know it. The identity follows it in the same slot, so a rescue by any release erases it.
 
 use bytes::Bytes;
-use hardlog::{Batch, Class, LogId, Term, hard_state::slots::ORIGIN_SLOT};
+use hardlog::{Batch, Class, LogId, Term, internal::slots::ORIGIN_SLOT};
 
 use crate::{core::ClusterIdentity, message::NodeId};
 

@@ -18,7 +18,7 @@ use crate::{
 #[must_use]
 #[cfg_attr(test, derive(Clone))]
 pub struct Ready {
-    /// To be written as one batch; the core keeps it until [`Core::saved`](crate::Core::saved).
+    /// To be written as one batch; the core keeps it until [`Core::saved`](crate::core::Core::saved).
     pub save: Option<Save>,
     /// Messages that may be sent immediately.
     pub send: Vec<Message>,
@@ -79,6 +79,6 @@ pub struct Save {
     /// Term, vote and commit index, if they differ from what was last written.
     pub hard_state: Option<HardState>,
     /// The latest committed configuration and all later ones, if they have changed since the last
-    /// save. Pass them to [`Core::restored`](crate::Core::restored) after a restart.
+    /// save. Pass them to [`Core::restored`](crate::core::Core::restored) after a restart.
     pub configurations: Option<Vec<Configuration>>,
 }

@@ -14,7 +14,7 @@ mod stored;
 
 use hardlog::{
     Batch, Class, Entry, EntryId, HardState, Log,
-    hard_state::slots::{DISOWNED_SLOT, NUMBERS_SLOT, SEEN_SLOT},
+    internal::slots::{DISOWNED_SLOT, NUMBERS_SLOT, SEEN_SLOT},
 };
 
 pub use self::{

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use hardlog::{
     Batch, Class, DataLoss, Error, Index, Log, Term,
-    hard_state::slots::{ABSTAIN_SLOT, MAYBE_LOST_SLOT, VOTE_IN_DOUBT},
+    internal::slots::{ABSTAIN_SLOT, MAYBE_LOST_SLOT, VOTE_IN_DOUBT},
 };
 
 /// The first byte of `ABSTAIN_SLOT` after a known loss of entries.

@@ -24,7 +24,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::hard_state::slots;
+use hardlog::internal::slots;
 
 use crate::{core::Rng, error::Error, membership::Membership, message::NodeId};
 

@@ -39,8 +39,6 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use bytes::Bytes;
 use hardlog::EntryId;
 
-#[doc(hidden)]
-pub use self::SessionReply as Answer;
 use self::store::Table;
 pub use self::{
     client::{Session, SessionError},

@@ -46,7 +46,6 @@
 //! - An entry that is corrupt on every node, from which no cluster can recover.
 //! - Addresses, frames, sockets and blocking calls, which tests with real nodes cover.
 
-mod aliases;
 pub mod artifacts;
 pub mod campaign;
 mod check;
@@ -81,10 +80,6 @@ mod trace_events;
 pub mod watch;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-
-// The released names of these modules.
-#[doc(hidden)]
-pub use self::{artifacts as remains, cluster as stage};
 
 /// Virtual time, in microseconds.
 pub type Micros = u64;

@@ -16,7 +16,8 @@ use std::{
 };
 
 use hardlog::{
-    EntryId, Error as LogError, SnapshotMark, SnapshotOffer, SnapshotReader, SnapshotStore,
+    EntryId, Error as LogError, SnapshotMark, SnapshotReader, SnapshotStore,
+    snapshot::SnapshotOffer,
 };
 
 use crate::{
@@ -232,7 +233,7 @@ mod tests {
     #[test]
     fn a_repeated_offer_does_not_replace_a_received_chunk() {
         let id = EntryId::new(5, 1);
-        let offer = hardlog::SnapshotOffer { id, meta: Bytes::new(), len: 9, crc: None };
+        let offer = hardlog::snapshot::SnapshotOffer { id, meta: Bytes::new(), len: 9, crc: None };
         let mut queue = VecDeque::new();
         for data in ["chunk", "", ""] {
             let chunk = SnapshotChunk { offer: offer.clone(), offset: 0, data: data.into() };

@@ -12,10 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Index, KeyId, Mode, RecoveryReport, Term};
+use hardlog::{Index, Mode, RecoveryReport, Term, options::KeyId};
 
-#[doc(hidden)]
-pub use self::RecoveryState as Standing;
 pub(crate) use self::leaders::Leaders;
 pub use self::{
     leaders::{LeaderChanges, Leadership},

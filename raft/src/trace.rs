@@ -29,8 +29,6 @@ mod tests;
 mod tracer;
 
 pub(crate) use self::messages::{received, sent};
-#[doc(hidden)]
-pub use self::{EventKind as What, NodeTracer as Voice, Role as Part};
 pub use self::{
     event::{Event, EventKind, Header, Role, Sent, Text, Time},
     messages::message_id,

@@ -141,6 +141,3 @@ impl std::fmt::Debug for LogId {
         write!(f, "LogId({self})")
     }
 }
-
-#[doc(hidden)]
-pub use self::FaultyEntry as Lack;

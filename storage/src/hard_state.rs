@@ -1,10 +1,8 @@
 //! Raft's persistent state apart from entries (Figure 2 of the paper), and its rules for changes.
 
 pub(crate) mod data_loss;
-pub mod slots;
+pub(crate) mod slots;
 
-#[doc(hidden)]
-pub use self::data_loss::InheritedLoss;
 use crate::entry::{Index, Term};
 
 /// Term, vote and commit index.

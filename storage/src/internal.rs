@@ -1,3 +1,58 @@
 //! What only the other crates of this repository use. It can change in any release.
 
-pub use crate::clients::{HEAD_HAS_COMPANION, HEAD_HAS_ID, HEAD_SLOT};
+#[cfg(unix)]
+pub use std::fs::rename;
+
+#[cfg(unix)]
+pub use crate::fs::disk::owner::inherit_owner;
+#[cfg(windows)]
+pub use crate::fs::windows::rename;
+#[cfg(feature = "tools")]
+pub use crate::repair::{acknowledge::acknowledge_losses, inherit::inherit_losses};
+pub use crate::{
+    clients::{HEAD_HAS_COMPANION, HEAD_HAS_ID, HEAD_SLOT, openraft::OpenraftSlots},
+    cpu::prefetch::{PREFETCH_DISTANCE, prefetch_shared},
+    error::shell::shell_quote,
+    fs::{holder::format_lock_holder, staging::StagingRole, sync_point::SyncPoint},
+    hard_state::data_loss::InheritedLoss,
+    inspect::{
+        advice::OnlyCopyStep,
+        diff::{
+            Conflict, DiffReport, Difference, REPLICAS_MAX, Replica, diff, diff_of_group,
+            diff_with_keys,
+        },
+        dump::{
+            BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness, dump,
+            dump_live, follow, follow_with_report,
+        },
+        envelopes::check_keys,
+        hex::{Field, FieldValidity, hex},
+        live_entries::all_logs::{AllLogs, LogItem, OrderedLogs},
+        single_file::SingleSegmentFs,
+        stats::{Count, Stats, stats, stats_of_group},
+    },
+    segment::verdict::{Row, Verdict},
+    snapshot::continuity::{Base, LogStart, leaves_gap},
+};
+
+/// The entry points of the fuzzers.
+#[cfg(all(feature = "sim", feature = "tools"))]
+pub mod fuzzing {
+    pub use crate::fuzzing::*;
+}
+
+/// The names of a directory's files.
+pub mod layout {
+    pub use crate::layout::*;
+}
+
+/// The parts of a backup that wal-tool has made.
+#[cfg(feature = "tools")]
+pub mod location {
+    pub use crate::backup::location::*;
+}
+
+/// The metadata slots of hardlog-raft.
+pub mod slots {
+    pub use crate::hard_state::slots::*;
+}

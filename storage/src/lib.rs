@@ -225,38 +225,29 @@
     allow(dead_code, reason = "only the tools use some of the code that reads and copies files")
 )]
 
-// A hidden module is public because it was released, or because other crates of this repository
-// use it. Each of its items that applications need has one page, at the root or in another module.
-mod aliases;
 mod assess;
 #[cfg(feature = "tools")]
 pub mod backup;
-#[doc(hidden)]
-pub mod batch;
+mod batch;
 mod clients;
 mod core;
 mod cpu;
 mod directory;
-#[doc(hidden)]
-pub mod entry;
-#[doc(hidden)]
-pub mod envelope;
+mod entry;
+mod envelope;
 pub mod error;
 mod failures;
 #[cfg(test)]
 mod format_examples;
 pub mod fs;
 #[cfg(all(feature = "sim", feature = "tools"))]
-#[doc(hidden)]
-pub mod fuzzing;
+mod fuzzing;
 mod group;
-#[doc(hidden)]
-pub mod hard_state;
+mod hard_state;
 pub mod inspect;
 #[doc(hidden)]
 pub mod internal;
-#[doc(hidden)]
-pub mod layout;
+mod layout;
 mod log;
 mod maintenance;
 #[cfg_attr(not(feature = "metrics"), doc(hidden))]
@@ -289,21 +280,11 @@ pub use {
     space::formula::StoreSize,
 };
 
-// Released paths.
-#[doc(hidden)]
-pub use {
-    batch::{Class, SnapshotMark},
-    entry::{Index, Lack, LogId, Term},
-    envelope::{KeyId, MasterKey, Mode},
-    log::{
-        Appender, Durable,
-        groups::{GroupInfo, Hold},
-    },
-    open::report::{GroupReport, MissingMarkers},
-    options::{OnDamage, ReadMode},
-    read::Entries,
-    segment::verdict::{Row, Verdict},
-    snapshot::{SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotReceiver, SnapshotWriter},
+#[doc(no_inline)]
+pub use self::{
+    options::{MasterKey, Mode, OnDamage},
+    snapshot::{SnapshotMark, SnapshotReader},
+    types::{Appender, Class, Index, LogId, Term},
 };
 
 /// The smaller types and the limits of the methods of [`Log`] and [`Groups`].

@@ -17,7 +17,7 @@ use std::{
 };
 
 use hardlog::{
-    fs::{disk::DiskFs, sim::Rng},
+    fs::{DiskFs, sim::Rng},
     inspect::{VerifyOptions, verify},
 };
 use hardlog_effort::budget;

@@ -22,7 +22,7 @@ use std::{
 use hardlog::{
     Batch, Class, Entry, EntryId, Error, HardState, Log, OnDamage, Options, RecoveryReport,
     error::Damage,
-    fs::{Dir, Fs, disk::DiskFs, sim::SimFs},
+    fs::{Dir, DiskFs, Fs, sim::SimFs},
 };
 
 const READER_LINES: usize = 240;
@@ -356,7 +356,7 @@ fn trimmed() -> SimFs {
     log.reclaim().unwrap();
     append(&mut log, 70..72, 4, 10);
     log.sync().unwrap();
-    assert!(!sim.names(Dir::Root).contains(&hardlog::layout::segment_name(1)));
+    assert!(!sim.names(Dir::Root).contains(&hardlog::internal::layout::segment_name(1)));
     sim
 }
 

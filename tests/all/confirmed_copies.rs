@@ -5,7 +5,7 @@ use std::{io::Write, sync::Arc};
 use hardlog::{
     Batch, Class, Entry, EntryId, Error, Groups, Log, OnDamage, Options,
     fs::{Dir, sim::SimFs},
-    layout::segment_name,
+    internal::layout::segment_name,
     repair::{Refusal, RepairError, RepairOptions},
 };
 use hardlog_effort::payloads::Payloads;

@@ -8,7 +8,7 @@ mod agreement;
 mod histories;
 mod torn_records;
 
-use hardlog::fs::SyncPoint;
+use hardlog::internal::SyncPoint;
 use hardlog_effort::{budget, is_full, setting};
 use hardlog_tests::{
     crash::{

@@ -220,7 +220,8 @@ fn root_can_receive_a_snapshot_into_the_reserved_blocks_of_ext4() {
     fs2::FileExt::allocate(&filler, available - (2 << 20)).unwrap();
     let log = Log::create(mount.path().join("log"), options()).unwrap();
     let id = hardlog::EntryId::new(1, 1);
-    let offer = |len| hardlog::SnapshotOffer { id, meta: bytes::Bytes::new(), len, crc: None };
+    let offer =
+        |len| hardlog::snapshot::SnapshotOffer { id, meta: bytes::Bytes::new(), len, crc: None };
     let mut receiver = log.snapshots().receive(offer(8 << 20)).unwrap();
     receiver.write_chunk(0, &vec![7; 8 << 20]).unwrap();
     receiver.commit().unwrap();

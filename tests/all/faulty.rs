@@ -16,7 +16,7 @@ use hardlog::{
         sim::{Call, EMFILE, Effect, Fault, SimFs, When},
     },
     inspect::{Outcome, VerifyOptions, verify},
-    layout::{index_name, segment_name},
+    internal::layout::{index_name, segment_name},
 };
 use hardlog_tests::{
     counting::CountingFs,

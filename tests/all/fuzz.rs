@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{fs::sim::Rng, fuzzing};
+use hardlog::{fs::sim::Rng, internal::fuzzing};
 use hardlog_effort::budget;
 
 const SEED: u64 = 0xF022_5EED;

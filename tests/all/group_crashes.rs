@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use hardlog::fs::SyncPoint;
+use hardlog::internal::SyncPoint;
 use hardlog_effort::{budget, setting};
 use hardlog_tests::{crash::world::options, groups::Store, mode::Mode};
 

@@ -8,7 +8,7 @@ use hardlog::{
         Dir,
         sim::{Call, EIO, Effect, Fault, SimFs, When},
     },
-    layout::{index_name, segment_name, snapshot_name},
+    internal::layout::{index_name, segment_name, snapshot_name},
     repair::{GroupOutcome, RepairOptions},
 };
 use hardlog_tests::{evidence, repair::repair, view::View};

@@ -41,7 +41,7 @@ fn several_segments() -> SimFs {
 /// Adds a corrupt snapshot file, which a recovery quarantines.
 fn with_corrupt_snapshot() -> SimFs {
     let fs = several_segments();
-    fs.write_file(Dir::Snapshots, &hardlog::layout::snapshot_name(2, 2), &[1; 300]);
+    fs.write_file(Dir::Snapshots, &hardlog::internal::layout::snapshot_name(2, 2), &[1; 300]);
     fs
 }
 
@@ -172,7 +172,7 @@ fn killed_with_warning(count: u64) -> SimFs {
         log.sync().unwrap();
     }
     let killed = fs.kill_image();
-    killed.flip_bit(Dir::Root, &hardlog::layout::segment_name(1), 20, 0);
+    killed.flip_bit(Dir::Root, &hardlog::internal::layout::segment_name(1), 20, 0);
     killed
 }
 

@@ -4,13 +4,12 @@ use std::sync::{Arc, Mutex};
 
 use hardlog::{
     Batch, Class, DataLoss, Error, Groups, HardState, Log, Options, backup,
-    error::GroupError,
+    error::{GroupError, HardStateError},
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
     },
-    hard_state::HardStateError,
-    repair::acknowledge_losses,
+    internal::acknowledge_losses,
 };
 use hardlog_effort::budget;
 use hardlog_tests::evidence;

@@ -12,7 +12,7 @@ use hardlog::{
     Batch, Class, Entry, Error, GroupBatch, Groups, HardState, Log, OnDamage, Options,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{Outcome, VerifyOptions, verify},
-    layout::segment_name,
+    internal::layout::segment_name,
     repair::RepairOptions,
 };
 use hardlog_effort::payloads::Payloads;

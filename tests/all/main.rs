@@ -81,7 +81,6 @@ mod persister;
 #[cfg(test)]
 mod readme;
 #[cfg(test)]
-mod released;
 #[cfg(test)]
 mod repair;
 #[cfg(test)]

@@ -6,7 +6,7 @@ use hardlog::{
     Batch, EntryId, Error, Groups, Log, Options, SnapshotMark,
     error::InvalidBatch,
     fs::{Dir, Fs, sim::SimFs},
-    layout::{segment_name, snapshot_name},
+    internal::layout::{segment_name, snapshot_name},
     repair::{self, ApplyOptions, RepairOptions},
 };
 

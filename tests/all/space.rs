@@ -18,7 +18,7 @@ use hardlog::{
         Dir, Fs,
         sim::{Call, Rng, SimFs, Step},
     },
-    layout::{index_name, segment_name},
+    internal::layout::{index_name, segment_name},
 };
 use hardlog_effort::{budget, payloads::Payloads, setting};
 

@@ -12,7 +12,7 @@ use std::{
 
 use hardlog::{
     DataLoss, EntryId, Error, Log, Options, RecoveryReport,
-    layout::{segment_name, snapshot_name},
+    internal::layout::{segment_name, snapshot_name},
 };
 use tempfile::TempDir;
 

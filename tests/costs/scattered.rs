@@ -1,6 +1,6 @@
 //! Replays slow groups beside a busy one, whose garbage has caused many rounds of rewrites.
 
-use hardlog::{Groups, Log, Options, ReadMode};
+use hardlog::{Groups, Log, Options, options::ReadMode};
 
 use crate::meter::measure;
 

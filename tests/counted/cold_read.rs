@@ -1,7 +1,7 @@
 //! The bytes that a point read takes from a sealed segment, whose batches it must check against their
 //! digests until the scrubber has done so. `--nocapture` prints them.
 
-use hardlog::{Log, Options, ReadMode};
+use hardlog::{Log, Options, options::ReadMode};
 
 use crate::interleaved::bytes_read;
 

@@ -72,14 +72,14 @@ fn an_idle_group_costs_an_open_little_memory_and_no_call() {
     let used = measure(|| opened = Some(Groups::open(&dir, options.clone()).unwrap().0));
     // The limit is for blocks of 4 KiB. The directory's buffers grow with the block, whatever the
     // number of groups.
-    let block = hardlog::fs::Fs::block(&hardlog::fs::disk::DiskFs::new(&dir));
+    let block = hardlog::fs::Fs::block(&hardlog::fs::DiskFs::new(&dir));
     let padding = 4 * (block - 4096).cast_signed();
     let of_each = (used.bytes_current - padding) / count.cast_signed();
     println!("{of_each} bytes in memory for each of {count} groups, {} at most", used.bytes_max);
     assert!(of_each <= IDLE_GROUP_MAX, "{of_each}");
     drop(opened);
 
-    let fs = CountingFs::new(hardlog::fs::disk::DiskFs::new(&dir));
+    let fs = CountingFs::new(hardlog::fs::DiskFs::new(&dir));
     let (_groups, calls) = fs.during(|| Groups::open_on(fs.fs.clone(), options).unwrap());
     println!("{calls:?}");
     assert!(calls.writes <= OPEN_WRITES_MAX && calls.syncs <= 4, "{calls:?}");

@@ -165,7 +165,7 @@ fn planning_a_repair_does_not_read_the_log_once_for_each_group() {
     for dir in [&damaged, &replica] {
         interleaved(dir, BATCHES, COUNT).close().unwrap();
     }
-    std::fs::remove_file(damaged.join(hardlog::layout::segment_name(3))).unwrap();
+    std::fs::remove_file(damaged.join(hardlog::internal::layout::segment_name(3))).unwrap();
     let replica = DiskFs::new(replica);
     let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
     let before = bytes_read();

@@ -21,8 +21,9 @@ use std::sync::Arc;
 
 use allocation_counter::measure;
 use hardlog::{
-    Entry, Log, Options, ReadMode,
-    fs::{Fs, disk::DiskFs, sim::SimFs},
+    Entry, Log, Options,
+    fs::{DiskFs, Fs, sim::SimFs},
+    options::ReadMode,
 };
 use hardlog_tests::counting::{Calls, CountingFs};
 

@@ -6,7 +6,7 @@ use hardlog::{
     Entry, Groups, Log, OnDamage, Options,
     fs::{Dir, sim::SimFs},
     inspect::{VerifyOptions, verify},
-    layout::{index_name, segment_name},
+    internal::layout::{index_name, segment_name},
 };
 use hardlog_tests::counting::CountingFs;
 

@@ -18,8 +18,9 @@ use std::{
 };
 
 use hardlog::{
-    Batch, EntryId, Error, Groups, Log, Options, SnapshotWriter,
+    Batch, EntryId, Error, Groups, Log, Options,
     fs::{Dir, DiskFs, Fs, LockState},
+    snapshot::SnapshotWriter,
 };
 
 fn try_every_change(groups: Groups, mut log: Log, snapshot: SnapshotWriter) {
@@ -134,7 +135,7 @@ fn a_user_outside_the_group_recreates_a_directory_for_it() {
     const GROUP: u32 = 61_236;
     for umask in [0o022, 0o077] {
         let dir = tempfile::tempdir().unwrap();
-        let segment = dir.path().join(hardlog::layout::segment_name(1));
+        let segment = dir.path().join(hardlog::internal::layout::segment_name(1));
         std::fs::write(&segment, []).unwrap();
         for (path, mode) in [(dir.path(), 0o2750), (&segment, 0o640)] {
             if chown(path, Some(USER), Some(GROUP)).is_err() {

@@ -20,9 +20,7 @@ use std::{
 use hardlog::{
     Class, Log, Options,
     fs::DiskFs,
-    hard_state::slots::NUMBERS_SLOT,
-    inspect::{self, DumpOptions, Row},
-    layout::segment_name,
+    internal::{self, DumpOptions, DumpRow as Row, layout::segment_name, slots::NUMBERS_SLOT},
 };
 use hardlog_raft::{
     Bytes, Command, FrozenSnapshot, Handle, Node, NodeConfig, StateMachine, types::RepairConfig,
@@ -119,7 +117,7 @@ fn commit(nodes: [&Node; 2]) {
 /// Corrupts the header of the batch with the third last entry.
 fn corrupt_batch_header(dir: &Path) {
     let mut places = Vec::new();
-    inspect::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| {
+    internal::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| {
         if let Row::Entry(entry) = row {
             places.push((entry.segment, entry.offset));
         }

@@ -13,8 +13,8 @@ use std::{io::Write, sync::Arc};
 use bytes::Bytes;
 use hardlog::{
     Class, Entry, EntryId, Error, HardState, Log, OnDamage, Options, RecoveryReport, SnapshotMark,
-    Verdict,
     fs::{Dir, sim::SimFs},
+    internal::Verdict,
 };
 use hardlog_effort::payloads::Payloads;
 

@@ -8,12 +8,13 @@ use std::{
 };
 
 use hardlog::{
-    Class, Entry, Error, GroupReport, Groups, HardState, Index, Log, Options, RecoveryReport,
-    Result, Verdict,
+    Class, Entry, Error, Groups, HardState, Index, Log, Options, RecoveryReport, Result,
     fs::{
         Dir, Fs,
         sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
     },
+    internal::Verdict,
+    types::GroupReport,
 };
 use hardlog_effort::payloads::Payloads;
 

@@ -8,9 +8,11 @@
 use std::{collections::BTreeMap, error::Error, ops::ControlFlow, sync::Arc};
 
 use hardlog::{
-    Entry, Index, Options, ReadMode,
+    Entry, Index, Options,
     fs::{Dir, sim::SimFs},
-    inspect::{LiveEntries, LiveItem, LogItem},
+    inspect::{LiveEntries, LiveItem},
+    internal::LogItem,
+    options::ReadMode,
 };
 
 use crate::{

@@ -59,7 +59,7 @@ pub fn add_op(batch: &mut Batch, op: &Op) {
     match op.clone() {
         Op::Entries(entries) => batch.append(entries),
         Op::Hard(hs) => batch.save_hard_state(hs),
-        Op::Meta(class, value) => batch.meta(slot_of(class), class, value),
+        Op::Meta(class, value) => batch.save_meta(slot_of(class), class, value),
         Op::Truncate(from) => batch.trim_tail(from),
         Op::Trim(first) => batch.trim_prefix(first),
         Op::Reset(first, prev) => batch.reset(first, prev),

@@ -25,7 +25,7 @@ use std::{
 
 use hardlog::{
     Class, Entry, Groups, HardState, Index, Log, Options,
-    fs::{Fs, disk::DiskFs},
+    fs::{DiskFs, Fs},
 };
 
 pub use self::marker::OldLog;

@@ -18,12 +18,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{
-    Batch, Entry, Groups, Log, Options, RecoveryReport,
-    backup::backup,
-    fs::{Dir, Fs, disk::DiskFs},
-    layout::BACKUP_MARKER,
-};
+use hardlog::{Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::{Dir, Fs, DiskFs}, internal::layout::BACKUP_MARKER};
 use hardlog_adapter_core::loss::Loss;
 use hardlog_raft_engine::convert::source::lock;
 

@@ -168,9 +168,6 @@ pub enum Error {
     Panicked,
 }
 
-#[doc(hidden)]
-pub use self::ValueKind as What;
-
 /// The kind of value that a codec failed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -112,14 +112,11 @@
 //! - With openraft 0.9, a snapshot is held in memory during a transfer. With 0.10 it is a file on
 //!   both sides.
 
-#[doc(hidden)]
-pub mod app;
+mod app;
 mod backend;
-#[doc(hidden)]
-pub mod codec;
+mod codec;
 mod digest;
-#[doc(hidden)]
-pub mod error;
+mod error;
 mod handle;
 mod migrate;
 #[cfg(any(feature = "v0_9", feature = "v0_10"))]
@@ -137,8 +134,6 @@ pub use app::App;
 #[doc(inline)]
 pub use codec::{Bincode, BoxError, Codec, LeaderTag, MessagePack};
 pub use digest::SnapshotDigest;
-#[doc(hidden)]
-pub use error::What;
 #[doc(inline)]
 pub use error::{Error, ValueKind};
 pub use handle::StoreHandle;

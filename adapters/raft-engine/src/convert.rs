@@ -32,7 +32,7 @@ use std::{
 use hardlog::{
     Options,
     fs::{Dir, DiskFs, Fs},
-    layout::{RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER},
+    internal::layout::{RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER},
 };
 
 #[cfg(not(unix))]

@@ -34,7 +34,7 @@ use std::{
 
 use hardlog::{
     fs::{Dir, DiskFs, Fs},
-    layout::{RAFT_ENGINE, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, other_store},
+    internal::layout::{RAFT_ENGINE, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, other_store},
 };
 use hardlog_adapter_core::migration::access::create_log_dir;
 

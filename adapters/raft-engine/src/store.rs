@@ -16,7 +16,7 @@ use std::{
     },
 };
 
-use hardlog::{Batch, GroupWriter, Groups, Log, Syncer, Ticket, fs::prefetch::prefetch_shared};
+use hardlog::{Batch, GroupWriter, Groups, Log, Syncer, Ticket, internal::prefetch_shared};
 use smallvec::SmallVec;
 
 use crate::{

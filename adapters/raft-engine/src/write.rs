@@ -20,7 +20,7 @@ use std::{
 use bytes::Bytes;
 use hardlog::{
     Ticket,
-    fs::prefetch::{PREFETCH_DISTANCE, prefetch_shared},
+    internal::{PREFETCH_DISTANCE, prefetch_shared},
 };
 use smallvec::SmallVec;
 

@@ -15,7 +15,9 @@ use std::{
     sync::{PoisonError, atomic::Ordering},
 };
 
-use hardlog::{Batch, Class, EntryId, Index, SnapshotMark, SnapshotReader, SnapshotWriter, Ticket};
+use hardlog::{
+    Batch, Class, EntryId, Index, SnapshotMark, SnapshotReader, Ticket, snapshot::SnapshotWriter,
+};
 use tikv_raft::{
     INVALID_ID, StorageError,
     eraftpb::{ConfState, Snapshot, SnapshotMetadata},

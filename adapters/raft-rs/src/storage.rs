@@ -112,13 +112,6 @@ impl LogStorage {
         self.log.faulty_entries()
     }
 
-    /// The released name of [`Self::faulty_entries`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn lacks(&self) -> Vec<FaultyEntry> {
-        self.faulty_entries()
-    }
-
     /// Repairs faulty entries with copies from peers. Each copy is verified against the stored id
     /// and checksum. Blocks until the entries are durable.
     ///

@@ -30,7 +30,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{Entry, GroupBatch, Groups, HardState, Log, LogReader, Options, ReadMode};
+use hardlog::{Entry, GroupBatch, Groups, HardState, Log, LogReader, Options, options::ReadMode};
 use hardlog_benches::data::{PAYLOAD, Rng, entries, link};
 
 /// The fraction by which a count may exceed its limit.

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Options, ReadMode};
+use hardlog::{Options, options::ReadMode};
 
 use super::{
     Plan,

@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use hardlog::fs::{Fs, disk::DiskFs};
+use hardlog::fs::{DiskFs, Fs};
 use tempfile::TempDir;
 
 /// The end of an error message.

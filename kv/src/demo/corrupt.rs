@@ -10,9 +10,8 @@ use std::{
 };
 
 use hardlog::{
-    fs::disk::DiskFs,
-    inspect::{self, DumpOptions, Row},
-    layout::segment_name,
+    fs::DiskFs,
+    internal::{self, DumpOptions, DumpRow as Row, layout::segment_name},
 };
 
 /// Where a bit was flipped.
@@ -31,7 +30,7 @@ pub(super) fn corrupt(dir: &Path, text: &str) -> io::Result<Corruption> {
     let mut found = None;
     let contains_text =
         |payload: &[u8]| payload.windows(text.len()).any(|some| some == text.as_bytes());
-    inspect::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| match row {
+    internal::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| match row {
         Row::Entry(entry) if contains_text(entry.payload) => {
             found = Some((entry.id.index, entry.segment, entry.offset));
             ControlFlow::Break(())

@@ -11,7 +11,7 @@ use std::{
 };
 
 use hardlog::{
-    fs::disk::DiskFs,
+    fs::DiskFs,
     inspect::{self, Role, VerifyOptions},
 };
 
@@ -51,7 +51,7 @@ pub(super) fn tear(dir: &Path) -> io::Result<Torn> {
 
 #[cfg(test)]
 mod tests {
-    use hardlog::{Entry, Log, Options, Verdict};
+    use hardlog::{Entry, Log, Options, internal::Verdict};
 
     use super::*;
 

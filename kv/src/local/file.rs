@@ -15,7 +15,7 @@ use std::{
     path::Path,
 };
 
-use hardlog::fs::{Dir, Fs, disk::DiskFs};
+use hardlog::fs::{Dir, DiskFs, Fs};
 
 use crate::members::Members;
 

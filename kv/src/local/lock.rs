@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::fs::{Fs, LockState, disk::DiskFs};
+use hardlog::fs::{DiskFs, Fs, LockState};
 
 use super::POLL_PAUSE;
 

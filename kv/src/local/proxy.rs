@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use hardlog_raft::transport::PassingHello;
+use hardlog_raft::internal::PassingHello;
 
 /// The maximum bytes forwarded at a time.
 const CHUNK_MAX: usize = 64 << 10;

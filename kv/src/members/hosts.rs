@@ -158,8 +158,8 @@ impl Hosts {
     /// Returns the host names and client addresses that hardlog-raft needs in addition to the Raft
     /// addresses in `members`.
     #[must_use]
-    pub fn contacts(&self, members: &Members) -> hardlog_raft::Contacts {
-        let mut contacts = hardlog_raft::Contacts::default();
+    pub fn contacts(&self, members: &Members) -> hardlog_raft::types::Contacts {
+        let mut contacts = hardlog_raft::types::Contacts::default();
         let named = self.0.iter().filter(|(_, host)| host.ip().is_none());
         contacts.hosts = named.map(|(id, host)| (*id, host.name.clone())).collect();
         let placed = members.iter().filter(|(_, member)| member.is_placed());

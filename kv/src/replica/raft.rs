@@ -10,10 +10,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{KeyId, Mode};
+use hardlog::{Mode, options::KeyId};
 use hardlog_raft::{
-    AdminError, Change, ChangeError, ChangeRequest, Cluster, Command, FrozenSnapshot, Handle,
-    ProposeError, RoleName, StateMachine, core::Refused, sessions::Request,
+    AdminError, Command, FrozenSnapshot, Handle, ProposeError, RoleName, StateMachine,
+    core::Refused,
+    membership::{Change, ChangeError},
+    sessions::Request,
+    status::Cluster,
+    types::ChangeRequest,
 };
 
 use super::{
@@ -231,7 +235,11 @@ impl Replica for RaftReplica {
 
 /// Returns a node's addresses from the membership, falling back to the configured ones in `known`.
 /// The membership stores the client address as text in `member.about`.
-fn addresses_of(id: u64, member: &hardlog_raft::Member, known: &Members) -> Option<Member> {
+fn addresses_of(
+    id: u64,
+    member: &hardlog_raft::membership::Member,
+    known: &Members,
+) -> Option<Member> {
     let about = std::str::from_utf8(&member.about).ok();
     let client: Option<SocketAddr> = about.and_then(|about| about.parse().ok());
     match (client, member.address) {
@@ -243,7 +251,12 @@ fn addresses_of(id: u64, member: &hardlog_raft::Member, known: &Members) -> Opti
 }
 
 /// Returns the change that `RAFT ADD` requests.
-fn addition(id: u64, member: hardlog_raft::Member, votes: bool, cluster: &Cluster) -> Change {
+fn addition(
+    id: u64,
+    member: hardlog_raft::membership::Member,
+    votes: bool,
+    cluster: &Cluster,
+) -> Change {
     let stays_learner = cluster.membership.learners().get(&id) == Some(&false);
     match cluster.membership.members().get(&id) {
         Some(known) if *known != member => Change::Update { id, member },
@@ -348,7 +361,7 @@ impl FrozenSnapshot for Frozen {
 
 #[cfg(test)]
 mod tests {
-    use hardlog_raft::Membership;
+    use hardlog_raft::membership::Membership;
 
     use super::*;
 
@@ -356,7 +369,7 @@ mod tests {
     fn removal_is_blocked_while_another_node_is_missing_data() {
         let mut cluster = Cluster::default();
         cluster.membership =
-            Membership::of((1..=3).map(|id| (id, hardlog_raft::Member::default())));
+            Membership::of((1..=3).map(|id| (id, hardlog_raft::membership::Member::default())));
         assert_eq!(removal_blocker(3, &cluster), None);
         cluster.lacking = [2].into();
         let why = removal_blocker(3, &cluster).unwrap();

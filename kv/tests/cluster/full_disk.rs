@@ -5,7 +5,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use hardlog::{fs::disk::DiskFs, inspect, layout::segment_name};
+use hardlog::{fs::DiskFs, inspect, internal::layout::segment_name};
 
 use crate::harness::{PROGRAM, TestCluster, info, skipped, until, write_with_retry};
 

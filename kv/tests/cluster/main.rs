@@ -16,7 +16,6 @@ mod members;
 mod monitor;
 mod power_cut;
 mod python;
-mod released;
 mod replaced;
 mod rescue;
 mod restore;

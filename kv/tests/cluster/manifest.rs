@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use hardlog::{Log, Options, fs::disk::DiskFs, inspect::LiveEntries};
+use hardlog::{Log, Options, fs::DiskFs, inspect::LiveEntries};
 use hardlog_kv::{client::Client, resp::Reply};
 use hardlog_raft::status::StoredStatus;
 use rustix::process::{Pid, Signal, kill_process};

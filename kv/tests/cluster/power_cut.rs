@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use hardlog::{
     Entry, Log, Options,
-    fs::disk::DiskFs,
+    fs::DiskFs,
     inspect::{VerifyOptions, verify},
 };
 use hardlog_kv::{client::Connection, resp::Reply};

@@ -3,10 +3,9 @@
 use std::{fs, ops::ControlFlow, path::Path, time::Duration};
 
 use hardlog::{
-    fs::disk::DiskFs,
-    hard_state::slots::NUMBERS_SLOT,
-    inspect::{self, DumpOptions, Row, VerifyOptions},
-    layout::segment_name,
+    fs::DiskFs,
+    inspect::{self, VerifyOptions},
+    internal::{self, DumpOptions, DumpRow as Row, layout::segment_name, slots::NUMBERS_SLOT},
 };
 use hardlog_kv::{client::Connection, resp::Reply};
 
@@ -49,7 +48,7 @@ pub(crate) fn await_outdated(cluster: &TestCluster, kept: &Path) {
 /// Flips a bit of the entry that holds `text`.
 fn corrupt(dir: &Path, text: &str) {
     let mut found = None;
-    inspect::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| {
+    internal::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| {
         if let Row::Entry(entry) = row
             && entry.payload.windows(text.len()).any(|some| some == text.as_bytes())
         {

@@ -77,7 +77,8 @@ fn mark_corrupt_snapshot(log: &mut hardlog::Log, dir: &std::path::Path) {
     let last = log.last_id().unwrap();
     let mark = log.snapshots().begin(last, b"").unwrap().commit().unwrap();
     log.mark_snapshot(mark).unwrap();
-    let path = dir.join("snapshots").join(hardlog::layout::snapshot_name(last.index, last.term));
+    let path =
+        dir.join("snapshots").join(hardlog::internal::layout::snapshot_name(last.index, last.term));
     let mut bytes = fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(path, bytes).unwrap();

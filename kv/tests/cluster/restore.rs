@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use hardlog::{backup::CopiedFile, fs::disk::DiskFs};
+use hardlog::{backup::CopiedFile, fs::DiskFs};
 use hardlog_kv::{client::Client, resp::Reply};
 use serde_json::json;
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use hardlog_raft::{
     Config,
-    sim::lab::{Compaction, Lab, Seed, control::NodeStatus},
+    internal::sim::lab::{Compaction, Lab, Seed, control::NodeStatus},
     trace::{EventKind, Header, Recording, Tracer},
 };
 

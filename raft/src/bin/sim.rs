@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog_raft::sim::{
+use hardlog_raft::internal::sim::{
     artifacts,
     campaign::{Campaign, CampaignSummary, run_caught},
     plan::Bug,

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use hardlog::{
     Batch, Class, Index, Log,
-    hard_state::slots::{CONFIGURATION_SLOTS, FIRST_MEMBERS_SLOT, PAST_MEMBERS_SLOT},
+    internal::slots::{CONFIGURATION_SLOTS, FIRST_MEMBERS_SLOT, PAST_MEMBERS_SLOT},
     repair::DamagedLog,
 };
 

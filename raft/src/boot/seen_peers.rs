@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hardlog::{
     Batch, Class, Log, LogId,
-    hard_state::slots::{NUMBERS_SLOT, ORIGIN_SLOT, SEEN_SLOT},
+    internal::slots::{NUMBERS_SLOT, ORIGIN_SLOT, SEEN_SLOT},
 };
 
 use crate::{error::Error, identity, membership::Membership, message::NodeId, origin::Origin};

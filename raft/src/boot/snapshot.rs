@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hardlog::{
     Batch, EntryId, HardState, Index, Log, SnapshotMark, SnapshotStore,
-    snapshot::{Base, LogStart},
+    internal::{Base, LogStart},
 };
 
 use crate::{

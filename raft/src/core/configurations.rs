@@ -1,6 +1,6 @@
 //! The configurations that the core tracks: the newest committed one and all later ones.
 //!
-//! Each is a [`Membership`](crate::Membership) with the index of its log entry. The members of
+//! Each is a [`Membership`](crate::membership::Membership) with the index of its log entry. The members of
 //! earlier committed configurations are remembered too. That tells a removed node from one whose
 //! addition this node has yet to see.
 
@@ -129,7 +129,7 @@ impl Configurations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Membership;
+    use crate::membership::Membership;
 
     fn at(index: Index) -> Configuration {
         Configuration {

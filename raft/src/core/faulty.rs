@@ -111,7 +111,7 @@ impl<L: LogView> Core<L> {
         true
     }
 
-    /// The refills that belong to the save of the last [`Ready`](crate::Ready).
+    /// The refills that belong to the save of the last [`Ready`](crate::core::Ready).
     pub(crate) fn refills(&self) -> Vec<Entry> {
         self.faulty.pending_refills.values().cloned().collect()
     }

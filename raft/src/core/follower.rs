@@ -363,5 +363,5 @@ fn is_valid_sequence(prev: EntryId, entries: &[Entry], term: Term) -> bool {
         last = entry.id;
         fits
     });
-    in_order && last.term <= term && last.index <= hardlog::entry::INDEX_MAX
+    in_order && last.term <= term && last.index <= hardlog::types::INDEX_MAX
 }

@@ -98,14 +98,9 @@ pub use crate::{
     ready::{ReadReady, ReadToken, Ready, Save, Snapshots},
     view::View,
 };
-// Released names and paths.
-#[doc(hidden)]
-pub use {
-    self::Lookup as Slot,
-    crate::{
-        membership::{self, Change, ChangeError, Configuration, Membership, quorum},
-        role::RoleName,
-    },
+pub(crate) use crate::{
+    membership::{Change, ChangeError, Configuration, Membership, quorum},
+    role::RoleName,
 };
 
 /// The highest valid term. Reaching it takes a century at one election per nanosecond.

@@ -85,7 +85,7 @@ impl Voters {
 }
 
 /// Counts a vote that needs a majority of `voters` and, unless it is empty, of `outgoing`.
-pub fn joint_tally(
+pub(crate) fn joint_tally(
     voters: &Voters,
     outgoing: &Voters,
     answer: impl Fn(NodeId) -> Option<bool>,
@@ -102,7 +102,11 @@ pub fn joint_tally(
 }
 
 /// The largest value that a majority of `voters` and, unless it is empty, of `outgoing` reached.
-pub fn joint_agreed(voters: &Voters, outgoing: &Voters, value: impl Fn(NodeId) -> u64) -> u64 {
+pub(crate) fn joint_agreed(
+    voters: &Voters,
+    outgoing: &Voters,
+    value: impl Fn(NodeId) -> u64,
+) -> u64 {
     let first = voters.agreed(&value);
     if outgoing.is_empty() { first } else { first.min(outgoing.agreed(&value)) }
 }

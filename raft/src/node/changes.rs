@@ -5,7 +5,10 @@ use std::fmt;
 use hardlog::Index;
 
 use super::Runner;
-use crate::{AdminError, Change, Member, Membership, NodeId, ProposeError};
+use crate::{
+    AdminError, NodeId, ProposeError,
+    membership::{Change, Member, Membership},
+};
 
 /// A membership change with options.
 ///

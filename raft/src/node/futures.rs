@@ -63,7 +63,7 @@ impl Handle {
     }
 
     /// As [`Handle::change_membership`]: resolves to the index of the committed change. Takes a
-    /// [`Change`](crate::Change) or a [`ChangeRequest`].
+    /// [`Change`](crate::membership::Change) or a [`ChangeRequest`].
     pub fn change_membership_async(
         &self,
         change: impl Into<ChangeRequest>,

@@ -13,11 +13,14 @@
 use bytes::Bytes;
 use hardlog::{
     Batch, Class, Log,
-    hard_state::slots::{FIRST_MEMBERS_SLOT, RELOCATED_SLOT},
+    internal::slots::{FIRST_MEMBERS_SLOT, RELOCATED_SLOT},
 };
 
 use super::NodeConfig;
-use crate::{Error, Member, Membership, NodeId, boot};
+use crate::{
+    Error, NodeId, boot,
+    membership::{Member, Membership},
+};
 
 /// Whether a node with this configuration, `stored` membership and metadata slots is relocated.
 pub(super) fn is_relocated(

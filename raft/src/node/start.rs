@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Index, Log, RecoveryReport, fs::disk::DiskFs, repair::Examined};
+use hardlog::{Index, Log, RecoveryReport, fs::DiskFs, repair::Examined};
 
 use super::{
     Contacts, Handle, Node, NodeBuilder, NodeConfig, Peers, RepairConfig, RepairService, Runner,

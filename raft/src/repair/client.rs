@@ -246,7 +246,7 @@ fn subjects(request: &RepairRequest) -> Vec<Subject> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use hardlog::{Entry, Index, SnapshotOffer};
+    use hardlog::{Entry, Index, snapshot::SnapshotOffer};
 
     use super::{super::Unavailable, *};
     use crate::message::SnapshotChunk;

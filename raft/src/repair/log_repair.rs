@@ -211,10 +211,11 @@ mod tests {
 
     use bytes::Bytes;
     use hardlog::{
-        Entry, HardState, Options, SnapshotOffer,
-        fs::disk::DiskFs,
-        inspect::{self, DumpOptions, Row},
+        Entry, HardState, Options,
+        fs::DiskFs,
+        internal::{self, DumpOptions, DumpRow as Row},
         repair::Examined,
+        snapshot::SnapshotOffer,
     };
 
     use super::*;
@@ -234,7 +235,7 @@ mod tests {
         }
         log.close().unwrap();
         let mut headers = Vec::new();
-        inspect::dump(&DiskFs::new(&path), &DumpOptions::default(), &mut |row| {
+        internal::dump(&DiskFs::new(&path), &DumpOptions::default(), &mut |row| {
             if let Row::Entry(entry) = row {
                 headers.extend([4, 5, 9, 10].contains(&entry.id.index).then_some(entry.offset));
             }

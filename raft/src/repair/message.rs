@@ -191,7 +191,7 @@ fn is_valid(id: EntryId) -> bool {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use hardlog::SnapshotOffer;
+    use hardlog::snapshot::SnapshotOffer;
 
     use super::*;
 

@@ -16,16 +16,20 @@ use std::{
 use hardlog::{
     Batch, Class, DataLoss, Entry, EntryId, HardState, Index, Log, MasterKey, Mode, Options,
     SnapshotStore,
-    fs::{Fs, disk::DiskFs},
-    hard_state::slots::DISOWNED_SLOT,
-    hard_state::slots::FIRST_MEMBERS_SLOT,
-    inspect::VerifyReport,
-    inspect::{LiveEntries, LiveItem, Outcome},
-    snapshot::{Base, LogStart},
+    fs::{DiskFs, Fs},
+    inspect::{LiveEntries, LiveItem, Outcome, VerifyReport},
+    internal::{
+        Base, LogStart,
+        slots::{DISOWNED_SLOT, FIRST_MEMBERS_SLOT},
+    },
 };
 
 use super::{Rescue, stored};
-use crate::{Configuration, Error, Member, Membership, NodeId, identity, payload::Payload};
+use crate::{
+    Error, NodeId, identity,
+    membership::{Configuration, Member, Membership},
+    payload::Payload,
+};
 
 /// An upper bound on the bytes that an entry adds to a batch besides its payload.
 const ENTRY_OVERHEAD: u64 = 64;

@@ -47,10 +47,6 @@ pub struct CampaignSummary {
     pub failed: Option<Outcome>,
 }
 
-/// The released name of [`CampaignSummary`].
-#[doc(hidden)]
-pub type Sum = CampaignSummary;
-
 impl Campaign {
     /// Creates a campaign without starting it.
     #[must_use]

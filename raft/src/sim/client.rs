@@ -167,10 +167,6 @@ pub struct Workload {
     pub local_reads: bool,
 }
 
-/// The released name of [`Workload`].
-#[doc(hidden)]
-pub type Habits = Workload;
-
 /// All clients.
 pub(super) struct Clients {
     workload: Workload,

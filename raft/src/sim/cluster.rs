@@ -185,10 +185,6 @@ impl Setting {
 /// A factory for the state machine of a starting node.
 pub type StateMachineFactory = Box<dyn FnMut(NodeId) -> Box<dyn StateMachine>>;
 
-/// The released name of [`StateMachineFactory`].
-#[doc(hidden)]
-pub type Make = StateMachineFactory;
-
 /// The simulated cluster: its hosts, network, invariant checker and event queue.
 pub(super) struct SimCluster {
     pub(super) setting: Setting,

@@ -22,8 +22,6 @@ use hardlog::{Index, Term};
 pub use self::journal::Applied;
 // The released names of these modules.
 use self::journal::{Journal, SharedApplied};
-#[doc(hidden)]
-pub use self::{control as hands, locate as aim};
 use super::{
     cluster::{Setting, SimCluster, StateMachineFactory},
     lock,

@@ -27,10 +27,6 @@ pub struct NetworkConditions {
     pub reply_late: u64,
 }
 
-/// The released name of [`NetworkConditions`].
-#[doc(hidden)]
-pub type Weather = NetworkConditions;
-
 impl NetworkConditions {
     /// A reliable network with short delays.
     #[must_use]

@@ -9,10 +9,8 @@ use std::time::Duration;
 
 use hardlog::{
     Options,
-    fs::{
-        SyncPoint,
-        sim::{Model, Rng},
-    },
+    fs::sim::{Model, Rng},
+    internal::SyncPoint,
 };
 
 pub(super) use self::incidents::Incident;

@@ -57,14 +57,6 @@ pub struct RunOptions {
     pub wrong: Option<Misuse>,
 }
 
-/// The released name of [`RunOptions`].
-#[doc(hidden)]
-pub type Ask = RunOptions;
-
-/// The released name of [`Misuse`].
-#[doc(hidden)]
-pub use Misuse as Wrong;
-
 /// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {

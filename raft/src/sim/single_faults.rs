@@ -8,7 +8,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{DataLoss, Entry, EntryId, Index, Log, OnDamage, SnapshotOffer, fs::sim::SimFs};
+use hardlog::{
+    DataLoss, Entry, EntryId, Index, Log, OnDamage, fs::sim::SimFs, snapshot::SnapshotOffer,
+};
 
 use super::{
     matrix::{self, COMMITTED, Client},

@@ -61,10 +61,6 @@ use crate::{
     view::View,
 };
 
-/// The released name of [`Violation`].
-#[doc(hidden)]
-pub type Breach = Violation;
-
 /// The checker's state for one node.
 #[derive(Debug)]
 struct NodeChecks {

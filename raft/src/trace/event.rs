@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use hardlog::{Index, RecoveryReport, Term, Verdict};
+use hardlog::{Index, RecoveryReport, Term, internal::Verdict};
 use serde::{Deserialize, Serialize};
 
 use super::{NAME, VERSION};

@@ -180,7 +180,6 @@ fn number(hello: &[u8; LEN], at: usize) -> u64 {
 
 /// An unvalidated hello, for use by a proxy between two nodes. The proxy forwards the bytes
 /// unchanged, and the receiving node validates them.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct PassingHello {
     /// The hello as received.

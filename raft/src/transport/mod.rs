@@ -27,7 +27,7 @@ mod endpoint;
 mod frame;
 mod greeting;
 mod handshake;
-mod hello;
+pub(crate) mod hello;
 mod inbound;
 mod notice;
 mod outbound;
@@ -58,10 +58,6 @@ use std::{
 
 use hardlog::{EntryId, LogId};
 
-#[doc(hidden)]
-pub use self::Channel as Lane;
-#[doc(hidden)]
-pub use self::hello::PassingHello;
 #[cfg(feature = "tls")]
 pub use self::tls::{Tls, TlsError};
 pub(crate) use self::{

@@ -1,7 +1,7 @@
 //! Tests the simulator itself by injecting known Raft bugs one at a time. Each must be detected
 //! within a given number of seeds, and the seed that detects it is printed.
 
-use hardlog_raft::sim::{campaign::Campaign, plan::Bug, play::RunOptions};
+use hardlog_raft::internal::sim::{campaign::Campaign, plan::Bug, play::RunOptions};
 
 /// Runs seeds from 0 until the bug is detected.
 fn assert_detected(name: &str, within: u64) {

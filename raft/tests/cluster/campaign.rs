@@ -11,7 +11,7 @@ use std::{
 
 use hardlog::fs::sim::SimFs;
 use hardlog_effort::{budget, setting};
-use hardlog_raft::sim::{
+use hardlog_raft::internal::sim::{
     artifacts,
     campaign::{Campaign, run_caught},
     play::{RunOptions, run},

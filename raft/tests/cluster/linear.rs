@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use hardlog_effort::budget;
-use hardlog_raft::sim::{
+use hardlog_raft::internal::sim::{
     client::{History, Op, Operation},
     play::{Misuse, RunOptions, run},
 };

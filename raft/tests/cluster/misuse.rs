@@ -2,7 +2,7 @@
 //! that returns with a wiped disk, and a retried command that is applied twice. The campaign shows
 //! that the same plans preserve every invariant without the misuse.
 
-use hardlog_raft::sim::{
+use hardlog_raft::internal::sim::{
     campaign::Campaign,
     play::{Misuse, RunOptions},
 };

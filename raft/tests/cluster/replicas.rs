@@ -1,4 +1,4 @@
-//! Runs `hardlog::inspect::diff` on the directories of simulated clusters, captured when fault
+//! Runs `hardlog::internal::diff` on the directories of simulated clusters, captured when fault
 //! injection ended. It must report no violation of Raft's guarantees. If one entry is forged, it
 //! must report the index, the terms and the violated property.
 
@@ -7,10 +7,11 @@ use std::{ops::ControlFlow, sync::Arc};
 use hardlog::{
     Entry, HardState, Log, Options,
     fs::{Dir, Fs, sim::SimFs},
-    inspect::{Code, Conflict, DiffReport, LiveEntries, LiveItem, Outcome, diff},
+    inspect::{Code, LiveEntries, LiveItem, Outcome},
+    internal::{Conflict, DiffReport, diff},
 };
 use hardlog_effort::{budget, is_full};
-use hardlog_raft::sim::play::{RunOptions, run};
+use hardlog_raft::internal::sim::play::{RunOptions, run};
 
 /// Runs `seed` and returns each node's file system.
 fn disks(seed: u64) -> Vec<SimFs> {

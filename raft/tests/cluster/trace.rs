@@ -7,7 +7,7 @@ use std::{
 
 use hardlog_effort::{budget, is_full};
 use hardlog_raft::{
-    sim::{
+    internal::sim::{
         plan::Bug,
         play::{Outcome, RunOptions, run},
     },

@@ -24,8 +24,7 @@
 
 mod completeness;
 pub(crate) mod copy;
-#[doc(hidden)]
-pub mod location;
+pub(crate) mod location;
 mod transfer;
 
 use std::{
@@ -95,9 +94,6 @@ impl Backup {
         self.files.iter().map(|file| file.len).sum()
     }
 }
-
-#[doc(hidden)]
-pub use self::BaseBackup as Earlier;
 
 /// An earlier backup of the same log. Files that have not changed since then need no copy.
 #[derive(Clone, Copy)]

@@ -10,7 +10,6 @@ use crate::{
 
 /// What can be read of the openraft adapter's state without the application's types. The adapter
 /// leaves the hard state empty, and keeps its vote and the committed id in two slots.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenraftSlots {
     /// The id that was last saved as committed.

@@ -70,7 +70,7 @@ pub(crate) use self::{
     encrypt::{Context, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, SnapshotPart, random},
     key::{KEY_BLOCK_LEN, KeyBlock},
 };
-pub use crate::error::KeyId;
+pub(crate) use crate::error::KeyId;
 
 /// The incompatible feature bit of a segment whose entries are stored in envelopes.
 pub(crate) const ENVELOPES: u64 = 1 << 1;

@@ -194,10 +194,8 @@ fn first_names(names: &[String]) -> String {
 pub(crate) struct Reclaiming;
 
 impl Error {
-    /// For earlier adapters: whether entries were refused during a pass. Appends now wait instead.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_reclaiming(&self) -> bool {
+    /// Whether entries were refused during a pass.
+    pub(crate) fn is_reclaiming(&self) -> bool {
         let Self::Full { source, .. } = self else { return false };
         source.get_ref().is_some_and(|cause| cause.is::<Reclaiming>())
     }

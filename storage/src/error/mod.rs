@@ -3,14 +3,12 @@
 mod convert;
 pub(crate) mod key;
 pub(crate) mod kinds;
-mod shell;
+pub(crate) mod shell;
 
 use std::path::{Path, PathBuf};
 
 pub use self::key::KeyError;
-#[doc(hidden)]
-pub use self::{
-    InvalidBatch as Misfit,
+pub(crate) use self::{
     key::KeyId,
     kinds::{Error, Result},
     shell::shell_quote,

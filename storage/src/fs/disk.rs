@@ -48,7 +48,7 @@ mod linux;
 mod lock;
 #[cfg(not(target_os = "linux"))]
 mod non_linux;
-mod owner;
+pub(crate) mod owner;
 mod pin;
 mod probe;
 #[cfg(target_os = "linux")]
@@ -77,7 +77,6 @@ use self::apple as system;
 use self::bsd as system;
 #[cfg(target_os = "linux")]
 use self::linux as system;
-pub use self::owner::inherit_owner;
 use self::{
     dirs::Dirs,
     file::{Disk, DiskFile},
@@ -114,15 +113,6 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
 /// Returns whether an error means that memory is lacking.
 pub(crate) fn is_out_of_memory(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::OutOfMemory
-}
-
-/// Renames a file or directory outside a log. On Windows, this retries while another program, such
-/// as a virus scanner, holds it open.
-///
-/// # Errors
-/// Any file system error.
-pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)
 }
 
 /// Returns [`Fs::block`] for the file system of `file`.

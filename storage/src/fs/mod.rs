@@ -13,11 +13,10 @@
 //! can escape the log's directory.
 
 #[cfg(unix)]
-#[doc(hidden)]
 pub mod disk;
 mod file;
 pub(crate) mod forward;
-mod holder;
+pub(crate) mod holder;
 pub(crate) mod map;
 pub(crate) mod overlay;
 pub(crate) mod paced;
@@ -28,22 +27,17 @@ mod shortage;
 #[cfg(feature = "sim")]
 pub mod sim;
 pub(crate) mod staging;
-mod sync_point;
+pub(crate) mod sync_point;
 mod uncached;
 #[cfg(windows)]
-mod windows;
+pub(crate) mod windows;
 
 /// The operating system's file system, on Windows.
 #[cfg(windows)]
-#[doc(hidden)]
 pub mod disk {
-    pub use crate::fs::windows::{DiskFs, rename};
+    pub use crate::fs::windows::DiskFs;
     pub(crate) use crate::fs::windows::{is_out_of_descriptors, is_out_of_memory, is_unreadable};
 }
-
-// hardlog-raft-engine uses them by these paths.
-#[doc(hidden)]
-pub use crate::cpu::{prefetch, scratch};
 
 use std::{
     any::Any,
@@ -59,19 +53,14 @@ use rustix::io::Errno;
 #[doc(inline)]
 pub use self::disk::DiskFs;
 pub use self::file::File;
-#[doc(hidden)]
-pub use self::{
-    DirEntry as Found,
-    holder::{format_lock_holder, format_lock_holder as holder_for_people},
-    staging::StagingRole,
-    sync_point::SyncPoint,
-    uncached::uncached,
-};
 pub(crate) use self::{
+    holder::format_lock_holder,
     process::Process,
     sectors::read_full,
     shortage::{is_full, is_known_to_lack, is_shortage, lacks_descriptors_or_memory},
-    uncached::Uncached,
+    staging::StagingRole,
+    sync_point::SyncPoint,
+    uncached::{Uncached, uncached},
 };
 
 /// The names of the file in `tmp/` with which a writer tests renames, before and after its rename.

@@ -60,9 +60,6 @@ use std::{
     time::Duration,
 };
 
-#[doc(hidden)]
-pub use self::crash::CorruptSector as Harm;
-
 pub use self::{
     crash::{CorruptSector, CrashImages, Image, Model},
     fault::{Call, EDQUOT, EIO, EMFILE, ENOSPC, EROFS, Effect, Fault, Step, When, is_power_off},

@@ -43,6 +43,3 @@ pub const ORIGIN_SLOT: u64 = 14;
 
 /// The value of [`ABSTAIN_SLOT`] if corruption may have destroyed a newer vote.
 pub const VOTE_IN_DOUBT: &[u8] = &[2];
-
-#[doc(hidden)]
-pub use self::REPAIRED_SLOT as MENDED_SLOT;

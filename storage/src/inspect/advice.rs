@@ -236,7 +236,7 @@ impl VerifyReport {
         self.findings.iter().any(|it| it.code == Code::W101 && trouble.concerns(&it.file))
     }
 
-    fn errors(&self) -> impl Iterator<Item = &Finding> {
+    pub(super) fn errors(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|finding| finding.severity == Severity::Error)
     }
 }

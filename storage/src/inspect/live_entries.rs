@@ -13,7 +13,7 @@
 //! INVARIANT: memory use is one batch, the ledger's ranges, and the index rows of the segments that
 //! contain truncations.
 
-pub(super) mod all_logs;
+pub(crate) mod all_logs;
 mod emitter;
 
 use std::{

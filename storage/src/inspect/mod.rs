@@ -28,18 +28,18 @@
 //! reading such a log again. To fix damage, see [`repair`](crate::repair). To dump a log or to
 //! compare replicas, use `wal-tool`, which can print JSON.
 
-mod advice;
+pub(crate) mod advice;
 mod changed;
-mod diff;
-mod dump;
+pub(crate) mod diff;
+pub(crate) mod dump;
 pub(crate) mod envelopes;
 mod files;
-mod hex;
-mod live_entries;
+pub(crate) mod hex;
+pub(crate) mod live_entries;
 mod report;
-mod single_file;
+pub(crate) mod single_file;
 mod snapshots;
-mod stats;
+pub(crate) mod stats;
 mod store_size;
 mod summarize;
 #[cfg(test)]
@@ -62,31 +62,3 @@ pub use crate::assess::{
     finding::{Code, Finding, ReadFailure, Severity},
 };
 pub use crate::directory::{Inventory, list_files};
-
-// The parts of wal-tool's commands that need engine internals.
-#[doc(hidden)]
-pub use self::{
-    advice::OnlyCopyStep,
-    diff::{
-        Conflict, DiffReport, Difference, REPLICAS_MAX, Replica, diff, diff_of_group,
-        diff_with_keys,
-    },
-    dump::{
-        BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness, dump, dump_live,
-        follow, follow_with_report,
-    },
-    envelopes::check_keys,
-    hex::{Field, FieldValidity, hex},
-    live_entries::all_logs::{AllLogs, LogItem, OrderedLogs},
-    single_file::SingleSegmentFs,
-    stats::{Count, Stats, stats, stats_of_group},
-};
-#[doc(hidden)]
-pub use crate::clients::openraft::OpenraftSlots;
-
-// Released names.
-#[doc(hidden)]
-pub use self::{
-    Conflict as Broken, DumpRow as Row, FieldValidity as Good, LiveEntries as Window,
-    LiveItem as Live, ReadFailure as Trouble, SingleSegmentFs as LoneFile, list_files as look,
-};

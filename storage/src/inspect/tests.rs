@@ -6,6 +6,7 @@ use super::*;
 use crate::{
     Entry, HardState, Log, Options,
     fs::{Dir, Fs, LockState, sim::SimFs},
+    internal::{BatchKind, Conflict, DiffReport, DumpOptions, DumpRow, diff, dump},
     layout::{index_name, segment_name},
 };
 

@@ -9,9 +9,10 @@ mod threads;
 
 use super::*;
 use crate::{
-    Batch, Class, Entry, EntryId, HardState, ReadMode,
+    Batch, Class, Entry, EntryId, HardState,
     error::InvalidBatch,
     fs::sim::{Call, SimFs},
+    options::ReadMode,
     segment::verdict::Verdict,
 };
 

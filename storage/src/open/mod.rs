@@ -68,7 +68,6 @@ use crate::{
     read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
     segment::{
         file::SegmentFile,
-        length::LengthVerdict,
         scan::BufferedReader,
         segment_path,
         verdict::{Row, Verdict},

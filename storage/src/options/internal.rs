@@ -64,13 +64,6 @@ impl Options {
         self
     }
 
-    /// Has no effect, because end marks no longer include a checksum of a file's old contents.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn sum_files(self, _sum: bool) -> Self {
-        self
-    }
-
     /// Whether an open replaces a nearly empty newest segment. Crash tests cover both cases,
     /// because their short histories would otherwise always replace it.
     #[doc(hidden)]

@@ -11,7 +11,9 @@ use std::{
 };
 
 use super::*;
-use crate::{Batch, Groups, Log, OnDamage, Options, ReadMode, batch::BatchHeader, log::Ticket};
+use crate::{
+    Batch, Groups, Log, OnDamage, Options, batch::BatchHeader, log::Ticket, options::ReadMode,
+};
 
 /// Number of entries in the sealed segment.
 const COUNT: u64 = 100;

@@ -77,7 +77,7 @@
 //! matched by its id alone. A slot that fails is removed, and no older value is substituted. The
 //! log then records a lost vote.
 
-mod acknowledge;
+pub(crate) mod acknowledge;
 mod apply;
 mod backup;
 mod build;
@@ -86,7 +86,7 @@ mod copy;
 mod damaged_log;
 mod fingerprints;
 mod format;
-mod inherit;
+pub(crate) mod inherit;
 mod next_steps;
 mod opened;
 mod peer_entries;
@@ -116,17 +116,6 @@ pub use self::{
     peer_entries::MissingData,
     plan::plan,
     recover::{Recovered, recover},
-};
-
-// The parts of wal-tool's `acknowledge-loss` and `import` that need the engine's internals.
-#[doc(hidden)]
-pub use self::{acknowledge::acknowledge_losses, inherit::inherit_losses};
-
-// Released names.
-#[doc(hidden)]
-pub use self::{
-    DamagedLog as Patient, GroupOutcome as Fate, MissingData as Want, RepairOptions as Ask,
-    retry_reads as rereading,
 };
 
 /// Wraps `fs` so that [`plan()`], [`apply()`] and [`recover()`] can work on a disk with unreadable

@@ -27,7 +27,8 @@ use crate::{
     open::report::RecoveryReport,
     options::Options,
     repair::{
-        RepairError, inherit_losses,
+        RepairError,
+        inherit::inherit_losses,
         plan::{LogPlan, RepairWork},
     },
 };

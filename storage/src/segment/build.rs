@@ -21,7 +21,6 @@ use crate::{
         groups::rows,
         marker_offset, pad_to_block,
     },
-    envelope::Mode,
     error::{Error, Result},
     fs::{
         Access, Dir, File, Fs,

@@ -69,9 +69,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-#[doc(hidden)]
-pub use self::{
-    continuity::{Base, LogStart, leaves_gap},
+pub(crate) use self::{
+    continuity::{Base, LogStart},
     store::SnapshotStore,
 };
 pub use self::{

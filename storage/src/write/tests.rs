@@ -400,7 +400,7 @@ fn failed_syncs_retain_no_memory_without_readers() {
 #[test]
 fn iterators_of_all_earlier_versions_survive_repeated_failures() {
     let base = || options(512 << 10).recent_max(0).gather_always(true);
-    let mapped = base().read_mode(crate::ReadMode::Mapped);
+    let mapped = base().read_mode(crate::options::ReadMode::Mapped);
     let modes = [
         base(),
         #[cfg(feature = "encryption")]

@@ -10,7 +10,7 @@ use hardlog::{
     Class, DataLoss, EntryId, Error, Groups, HardState, Log, Options,
     backup::backup,
     fs::{Dir, Fs, sim::SimFs},
-    layout::{index_name, segment_name},
+    internal::layout::{index_name, segment_name},
     repair::{Obstacle, RepairOptions},
 };
 use hardlog_tests::{evidence, intercept::Intercepted, repair::repair};

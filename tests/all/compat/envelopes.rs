@@ -11,7 +11,7 @@ use std::{
 
 use hardlog::{
     Batch, Class, Entry, EntryId, Groups, Log, MasterKey, Mode, Options,
-    fs::{Dir, Fs, disk::DiskFs, sim::SimFs},
+    fs::{Dir, DiskFs, Fs, sim::SimFs},
 };
 use hardlog_tests::evidence;
 
@@ -176,6 +176,6 @@ fn encrypted_groups() -> SimFs {
     append(&mut groups.default_log().unwrap(), 1..2, 1, 20);
     log.reclaim().unwrap();
     groups.close().unwrap();
-    assert!(!sim.names(Dir::Root).contains(&hardlog::layout::segment_name(2)));
+    assert!(!sim.names(Dir::Root).contains(&hardlog::internal::layout::segment_name(2)));
     sim
 }

@@ -8,7 +8,7 @@ use std::{fs, io::Write, path::Path, sync::Arc};
 
 use hardlog::{
     Batch, Class, EntryId, Error, Groups, HardState, Log, OnDamage, Options, Result,
-    fs::{Dir, Fs, disk::DiskFs, sim::SimFs},
+    fs::{Dir, DiskFs, Fs, sim::SimFs},
 };
 
 use super::{
@@ -147,7 +147,7 @@ pub(super) fn all_kinds() -> SimFs {
     back.reset(100, Some(EntryId::new(99, 4))).unwrap();
     own.save_vote(4, 1).unwrap();
     groups.close().unwrap();
-    assert!(!sim.names(Dir::Root).contains(&hardlog::layout::segment_name(2)));
+    assert!(!sim.names(Dir::Root).contains(&hardlog::internal::layout::segment_name(2)));
     sim
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use hardlog::{
     Groups,
     fs::{Dir, sim::SimFs},
-    layout::segment_name,
+    internal::layout::segment_name,
 };
 use hardlog_tests::evidence;
 

@@ -8,8 +8,9 @@ use std::{
 };
 
 use hardlog::{
-    Log, Row,
+    Log,
     fs::sim::{Model, Rng, SimFs},
+    internal::Row,
 };
 use hardlog_effort::budget;
 use hardlog_tests::{

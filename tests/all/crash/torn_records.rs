@@ -10,7 +10,7 @@ use std::{ops::Range, sync::Arc};
 use hardlog::{
     Batch, Class, Entry, GroupBatch, Groups, Log, Options,
     fs::{Dir, sim::SimFs},
-    layout::segment_name,
+    internal::layout::segment_name,
 };
 use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_tests::{

@@ -113,7 +113,10 @@ fn rewrite_and_recycle(fs: &SimFs, groups: &Groups) {
         busy.trim_prefix(entry.index() + 1).unwrap();
         busy.reclaim().unwrap();
     }
-    assert!(!fs.names(Dir::Root).contains(&hardlog::layout::segment_name(1)), "no rewrite");
+    assert!(
+        !fs.names(Dir::Root).contains(&hardlog::internal::layout::segment_name(1)),
+        "no rewrite"
+    );
     assert!(is_recycled(), "no segment was recycled");
 }
 

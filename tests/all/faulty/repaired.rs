@@ -11,9 +11,8 @@ use hardlog::{
         sim::{EIO, Model, Rng},
     },
     inspect::{LiveEntries, LiveItem},
-    repair::{
-        ApplyOptions, GroupOutcome, RepairOptions, acknowledge_losses, apply, plan, retry_reads,
-    },
+    internal::acknowledge_losses,
+    repair::{ApplyOptions, GroupOutcome, RepairOptions, apply, plan, retry_reads},
 };
 
 use super::*;

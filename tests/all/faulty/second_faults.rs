@@ -176,7 +176,7 @@ fn the_scrubber_finds_damaged_refills_and_rewrites() {
 #[test]
 fn a_memory_map_does_not_hide_the_damage_that_the_scrubber_finds() {
     let fs = single_log();
-    let mapped = options().read_mode(hardlog::ReadMode::Mapped);
+    let mapped = options().read_mode(hardlog::options::ReadMode::Mapped);
     let log = Log::open_on(Arc::new(fs.clone()), mapped).unwrap().0;
     log.scrub_now();
     fs.corrupt_below_cache(Dir::Root, &segment_name(1), offset_of(&fs, 1, &entry(3).payload));

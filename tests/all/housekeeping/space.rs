@@ -3,12 +3,13 @@
 use std::{fs, sync::Arc, time::Duration};
 
 use hardlog::{
-    Entry, Groups, Log, Options, ReadMode,
+    Entry, Groups, Log, Options,
     fs::{
         Access, Dir, Fs,
         sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
     },
-    layout::segment_name,
+    internal::layout::segment_name,
+    options::ReadMode,
 };
 use hardlog_effort::budget;
 

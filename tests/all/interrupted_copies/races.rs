@@ -11,7 +11,7 @@ use hardlog::{
     backup::backup,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{Role, VerifyOptions, verify},
-    layout::{index_name, segment_name},
+    internal::layout::{index_name, segment_name},
 };
 use hardlog_tests::intercept::{CallKind, Intercepted};
 

@@ -6,8 +6,9 @@ use std::{io::Read, sync::Arc};
 use hardlog::{
     DataLoss, Log,
     fs::{Dir, Fs, sim::SimFs},
-    inspect::{self, Advice, OnlyCopyStep, VerifyOptions, VerifyReport},
-    repair::{ApplyOptions, RepairOptions, acknowledge_losses, retry_reads},
+    inspect::{self, Advice, VerifyOptions, VerifyReport},
+    internal::{OnlyCopyStep, acknowledge_losses},
+    repair::{ApplyOptions, RepairOptions, retry_reads},
 };
 
 use super::{

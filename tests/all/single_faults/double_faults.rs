@@ -10,7 +10,7 @@ use hardlog::{
         Dir, Fs,
         sim::{Call, EIO, Effect, Fault as IoFault, Rng, SimFs, When},
     },
-    layout::segment_name,
+    internal::layout::segment_name,
     repair::{ApplyOptions, RepairOptions, retry_reads},
 };
 use hardlog_effort::{budget, setting};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hardlog::{
     Batch, Class, Entry, EntryId, Groups, HardState, Log, Options,
     fs::sim::{Rng, SimFs},
-    inspect::OpenraftSlots,
+    internal::OpenraftSlots,
 };
 use hardlog_effort::payloads::Payloads;
 use hardlog_tests::mode::{Mode, ModeOptions};

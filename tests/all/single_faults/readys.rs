@@ -111,6 +111,9 @@ fn a_damaged_slot_value_that_was_replaced_costs_nothing() {
 fn the_histories_of_groups_have_rewritten_entries() {
     let history = generate(0);
     let oldest = history.fs.names(Dir::Root).into_iter().find(|name| name.ends_with(".wal"));
-    assert!(oldest > Some(hardlog::layout::segment_name(3)), "{oldest:?} was not reclaimed");
+    assert!(
+        oldest > Some(hardlog::internal::layout::segment_name(3)),
+        "{oldest:?} was not reclaimed"
+    );
     assert!(history.models.values().any(|model| model.snapshot_index == 0));
 }

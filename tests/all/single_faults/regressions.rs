@@ -441,7 +441,12 @@ fn a_group_whose_creation_and_state_are_lost_keeps_its_entries() {
         let fault = Fault::in_segment(first + 1, Kind::GarbledPage(STATE_OFFSET));
         let trial = Trial::new(&history, &fault);
         let fs = trial.damaged();
-        fs.garble(Dir::Root, &hardlog::layout::segment_name(first), 4 * PAGE..8 * PAGE, 1);
+        fs.garble(
+            Dir::Root,
+            &hardlog::internal::layout::segment_name(first),
+            4 * PAGE..8 * PAGE,
+            1,
+        );
         let ends = trial.repair(&fs, None).unwrap();
         assert_eq!(ends.get(&Some(2)), Some(&history.models[&Some(2)].next()), "{sealed_count}");
     }

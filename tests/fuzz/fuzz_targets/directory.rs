@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| hardlog::fuzzing::directory(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| hardlog::internal::fuzzing::directory(data));

@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| hardlog::fuzzing::segment(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| hardlog::internal::fuzzing::segment(data));

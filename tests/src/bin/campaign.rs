@@ -5,7 +5,7 @@
 
 use std::process::ExitCode;
 
-use hardlog::fs::{SyncPoint, sim::Model};
+use hardlog::{fs::sim::Model, internal::SyncPoint};
 use hardlog_tests::crash::{
     explore::{Opts, explore},
     search::{Campaign, Result, format_failure, table},

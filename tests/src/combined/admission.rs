@@ -14,8 +14,9 @@ use std::{collections::VecDeque, io::Write as _, sync::Arc, time::Duration};
 
 use hardlog::{
     Batch, Class, Entry, Error, GroupBatch, Groups, HardState, Log, Options, SnapshotMark,
-    SnapshotOffer, StoreSize,
+    StoreSize,
     fs::{Fs, sim::SimFs},
+    snapshot::SnapshotOffer,
 };
 
 use super::{Check, Coverage, config::Random};

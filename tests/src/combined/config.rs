@@ -1,6 +1,6 @@
 //! The random choices of a seed: which steps it takes, and the options of each open.
 
-use hardlog::{OnDamage, Options, ReadMode, fs::sim::Rng};
+use hardlog::{OnDamage, Options, fs::sim::Rng, options::ReadMode};
 use hardlog_effort::payloads::Payloads;
 
 /// A seeded source of random choices and payloads.

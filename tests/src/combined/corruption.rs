@@ -5,7 +5,7 @@ use std::{ops::Range, sync::Arc};
 use hardlog::{
     DataLoss,
     fs::{Dir, Fs},
-    layout::{index_name, segment_name},
+    internal::layout::{index_name, segment_name},
 };
 
 use super::{

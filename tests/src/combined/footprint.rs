@@ -4,8 +4,9 @@
 //! `space` checks that trimmed entries are freed, and this module checks everything around them.
 
 use hardlog::{
-    Entry, EntryId, ReadMode,
+    Entry, EntryId,
     fs::{Dir, DirEntry, Fs},
+    options::ReadMode,
 };
 
 use super::{Check, heap::freed_by, restart::Stop, tolerance::Tolerance, workload, world::World};

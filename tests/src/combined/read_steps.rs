@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hardlog::{Entries, Error};
+use hardlog::{Error, types::Entries};
 
 use super::{Check, damage::Damage, tolerance::Tolerance, world::World};
 use crate::{

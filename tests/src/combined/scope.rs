@@ -7,8 +7,8 @@ use std::{
 
 use hardlog::{
     Index,
-    inspect::{self, DumpOptions, DumpRow, LiveEntries, LiveItem},
-    layout::segment_name,
+    inspect::{self, LiveEntries, LiveItem},
+    internal::{self, DumpOptions, DumpRow, layout::segment_name},
 };
 
 use super::{Check, damage::MediaFault, world::World};
@@ -126,7 +126,7 @@ impl World {
         options.group = key;
         options.stored = true;
         let mut entries = Vec::new();
-        let dumped = inspect::dump(&self.disk.fs, &options, &mut |row| {
+        let dumped = internal::dump(&self.disk.fs, &options, &mut |row| {
             if let DumpRow::Entry(entry) = row
                 && let (start, len) = entry.stored_at
                 && start <= bytes.start

@@ -21,7 +21,7 @@ use std::{
 use hardlog::{
     Error, Groups, Log, Options, Syncer, Ticket,
     backup::backup,
-    fs::{disk::DiskFs, sim::SimFs},
+    fs::{DiskFs, sim::SimFs},
 };
 
 use super::{

@@ -22,7 +22,7 @@ use hardlog::{
     backup::backup,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{self, Outcome, VerifyOptions},
-    layout::segment_name,
+    internal::layout::segment_name,
 };
 
 use super::{

@@ -1,7 +1,7 @@
 //! Generates random batches that are valid for a log and follow Raft's rules.
 
 use bytes::Bytes;
-use hardlog::{Class, Entry, EntryId, HardState, SnapshotMark, batch::META_LEN_MAX};
+use hardlog::{Class, Entry, EntryId, HardState, SnapshotMark, types::META_LEN_MAX};
 
 use super::config::Random;
 use crate::view::{Op, View};

@@ -9,11 +9,12 @@ use std::{
 };
 
 use hardlog::{
-    Error, Hold, Index, Log, Ticket,
+    Error, Index, Log, Ticket,
     fs::{
         Dir,
         sim::{Call, EIO, EMFILE, ENOSPC, Effect, Fault, SimFs, When},
     },
+    types::Hold,
 };
 
 use super::{

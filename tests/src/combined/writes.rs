@@ -1,6 +1,9 @@
 //! The steps that write to one log.
 
-use hardlog::{DataLoss, Entry, Error, Ticket, error::InvalidBatch, hard_state::HardStateError};
+use hardlog::{
+    DataLoss, Entry, Error, Ticket,
+    error::{HardStateError, InvalidBatch},
+};
 
 use super::{
     Check,

@@ -23,9 +23,10 @@ use hardlog::{
     Entry, Error, Log, RecoveryReport,
     error::Reason,
     fs::{
-        Dir, Fs, SyncPoint,
+        Dir, Fs,
         sim::{Image, Model, Rng, SimFs},
     },
+    internal::SyncPoint,
 };
 
 use super::{
@@ -527,7 +528,7 @@ fn check_segment_names(fs: &SimFs) -> Result<(), String> {
     let names = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
     for name in names {
         let bytes = fs.read_file(Dir::Root, &name).unwrap_or_default();
-        let in_header = evidence::number(&bytes).map(hardlog::layout::segment_name);
+        let in_header = evidence::number(&bytes).map(hardlog::internal::layout::segment_name);
         if in_header.as_ref() != Some(&name) {
             return Err(format!("{name} has the header of {in_header:?}"));
         }

@@ -3,7 +3,11 @@
 //! This follows `Ledger.judge` in `tests/model/model.py`, but reads the proof of durability from
 //! the damaged disk itself ([`crate::evidence`]).
 
-use hardlog::{RecoveryReport, Row, Verdict, fs::sim::SimFs};
+use hardlog::{
+    RecoveryReport,
+    fs::sim::SimFs,
+    internal::{Row, Verdict},
+};
 
 use crate::{
     Check,

@@ -18,9 +18,10 @@ use bytes::Bytes;
 use hardlog::{
     Class, Entry, Error, HardState, Log, Options,
     fs::{
-        Dir, SyncPoint,
+        Dir,
         sim::{Call, EIO, ENOSPC, Effect, Fault, Model, Rng, SimFs, When},
     },
+    internal::SyncPoint,
 };
 
 use crate::{

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use hardlog::{Index, RecoveryReport, Syncer, Verdict};
+use hardlog::{Index, RecoveryReport, Syncer, internal::Verdict};
 
 use super::{History, Key, Recovered, State, losses::Losses};
 use crate::{

@@ -30,11 +30,12 @@ use std::{
 };
 
 use hardlog::{
-    fs::{
-        Dir, Fs, StagingRole,
-        disk::{DiskFs, rename},
+    fs::{Dir, DiskFs, Fs},
+    internal::{
+        StagingRole,
+        layout::{Classified, STAGING_DIR, STAGING_LOCK, classify},
+        rename,
     },
-    layout::{Classified, STAGING_DIR, STAGING_LOCK, classify},
 };
 
 use self::claim::Claim;

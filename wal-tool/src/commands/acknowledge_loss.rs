@@ -13,10 +13,10 @@ use std::{
 
 use hardlog::{
     DataLoss, MasterKey,
-    backup::location,
-    fs::disk::DiskFs,
+    fs::DiskFs,
     inspect::{Code, Finding, Severity, SnapshotReport, Summary, VerifyOptions, VerifyReport},
-    repair::{Refusal, acknowledge_losses},
+    internal::{acknowledge_losses, location},
+    repair::Refusal,
 };
 use serde_json::json;
 

@@ -6,12 +6,10 @@ use std::{
 };
 
 use hardlog::{
-    backup::{
-        BaseBackup, backup_since,
-        location::{FILES, MANIFEST},
-    },
-    fs::{Dir, disk::DiskFs},
+    backup::{BaseBackup, backup_since},
+    fs::{Dir, DiskFs},
     inspect,
+    internal::location::{FILES, MANIFEST},
 };
 use serde::Serialize;
 

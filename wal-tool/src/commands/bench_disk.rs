@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::fs::{Dir, File, Fs, disk::DiskFs};
+use hardlog::fs::{Dir, DiskFs, File, Fs};
 use serde_json::json;
 
 use self::mount::Mount;

@@ -27,9 +27,9 @@ use std::{
 
 use hardlog::{
     Mode,
-    fs::{Access, Dir, File, Fs, disk::DiskFs},
+    fs::{Access, Dir, DiskFs, File, Fs},
     inspect::{self, Severity, VerifyOptions, VerifyReport},
-    layout::{Classified, classify},
+    internal::layout::{Classified, classify},
 };
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -13,9 +13,12 @@ use std::{
 
 use hardlog::{
     Error,
-    fs::{Dir, Fs, disk::DiskFs},
-    inspect::{self, DumpOptions, DumpRow, Inventory, VerifyOptions},
-    layout::{index_name, segment_name, snapshot_name},
+    fs::{Dir, DiskFs, Fs},
+    inspect::{self, Inventory, VerifyOptions},
+    internal::{
+        self, DumpOptions, DumpRow,
+        layout::{index_name, segment_name, snapshot_name},
+    },
 };
 use serde_json::json;
 
@@ -271,7 +274,7 @@ fn stored_rows() -> DumpOptions {
 /// Returns the segment and offset of each batch.
 fn batches(disk: &DiskFs) -> Result<Vec<(u64, u64)>, Failure> {
     let mut places = Vec::new();
-    inspect::dump(disk, &stored_rows(), &mut |row| {
+    internal::dump(disk, &stored_rows(), &mut |row| {
         if let DumpRow::Batch(batch) = row {
             places.push((batch.segment, batch.offset));
         }
@@ -286,7 +289,7 @@ type StoredBytes = (u64, (u64, u64));
 /// Returns where each entry with 8 to 4095 payload bytes is stored.
 fn payloads(disk: &DiskFs) -> Result<Vec<StoredBytes>, Failure> {
     let mut places = Vec::new();
-    inspect::dump(disk, &stored_rows(), &mut |row| {
+    internal::dump(disk, &stored_rows(), &mut |row| {
         if let DumpRow::Entry(entry) = row
             && (8..4096).contains(&entry.payload.len())
         {

@@ -8,7 +8,7 @@ use std::{
 use hardlog::{
     MasterKey,
     fs::Fs,
-    inspect::{self, Conflict, DiffReport, Difference, Replica},
+    internal::{self, Conflict, DiffReport, Difference, Replica},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The directories of two to sixteen replicas.
-    #[arg(required = true, num_args = 2..=inspect::REPLICAS_MAX, value_name = "DIR")]
+    #[arg(required = true, num_args = 2..=internal::REPLICAS_MAX, value_name = "DIR")]
     #[arg(value_parser = log_dir())]
     pub(crate) dirs: Vec<PathBuf>,
     #[command(flatten)]
@@ -61,7 +61,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let all: Vec<&dyn Fs> = sources.iter().map(Source::fs).collect();
     all.iter().copied().for_each(pin_briefly);
     out.spinner("comparing");
-    let compared = inspect::diff_with_keys(&all, args.selector.key, keys);
+    let compared = internal::diff_with_keys(&all, args.selector.key, keys);
     out.clear_progress();
     let report = compared?;
     let code = report.outcome().code();

@@ -15,10 +15,8 @@ use clap::ValueEnum;
 use hardlog::{
     MasterKey,
     fs::Fs,
-    inspect::{
-        self, BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness,
-        VerifyReport,
-    },
+    inspect::{self, VerifyReport},
+    internal::{self, BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness},
 };
 use serde_json::json;
 
@@ -186,7 +184,7 @@ pub(super) fn print_rows(args: &Args, keys: &[MasterKey], out: &mut Out) -> Comm
         printer.follow(source.fs(), &options)
     } else {
         printer.out.spinner_if_redirected("reading");
-        let dump = if args.live { inspect::dump_live } else { inspect::dump };
+        let dump = if args.live { internal::dump_live } else { internal::dump };
         dump(source.fs(), &options, &mut |row| printer.row(&row))
     };
     let report = printer.finish().and(report.map_err(Failure::Log));
@@ -315,7 +313,7 @@ impl Printer<'_> {
         let printer = RefCell::new(self);
         let each = &mut |row: DumpRow<'_>| printer.borrow_mut().row(&row);
         let mut noted_count = 0;
-        inspect::follow_with_report(fs, options, each, &mut |troubles| {
+        internal::follow_with_report(fs, options, each, &mut |troubles| {
             let mut printer = printer.borrow_mut();
             let flushed = printer.out.finish().map_err(Failure::Output);
             printer.failed = flushed.and_then(|()| printer.decoder.check_in_step()).err();

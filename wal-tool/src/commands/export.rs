@@ -15,8 +15,9 @@ use std::{
 
 use hardlog::{
     Error, MasterKey, Options, SnapshotStore,
-    fs::{Fs, LockState, disk::DiskFs},
-    inspect::{LiveEntries, LogItem, Outcome, Summary, VerifyReport},
+    fs::{DiskFs, Fs, LockState},
+    inspect::{LiveEntries, Outcome, Summary, VerifyReport},
+    internal::LogItem,
 };
 
 use crate::{

@@ -2,7 +2,10 @@
 
 use std::{io, path::PathBuf};
 
-use hardlog::inspect::{self, Field, FieldValidity};
+use hardlog::{
+    inspect,
+    internal::{self, Field, FieldValidity},
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -49,7 +52,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         let dir = args.dir.display();
         return Err(Failure::Usage(format!("there is no segment {segment} in {dir}")));
     }
-    let fields = inspect::hex(source.fs(), segment, offset)?;
+    let fields = internal::hex(source.fs(), segment, offset)?;
     let bad = fields.iter().any(|field| field.good == FieldValidity::No);
     let code = if bad { DAMAGED } else { CLEAN };
     if out.human() {

@@ -7,7 +7,9 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use hardlog::{
     Batch, Class, DataLoss, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options,
-    SnapshotMark, fs::Fs, hard_state::InheritedLoss, repair::inherit_losses,
+    SnapshotMark,
+    fs::Fs,
+    internal::{InheritedLoss, inherit_losses},
 };
 use hardlog_adapter_core::append_any_size;
 use serde_json::json;
@@ -220,7 +222,7 @@ fn finish(log: &mut Log, header: &LogHeader, mark: Option<SnapshotMark>) -> Resu
     let mut batch = Batch::new();
     for slot in &header.meta {
         let class = if slot.promise { Class::Promise } else { Class::Ordered };
-        batch.meta(slot.key, class, slot.base64.0.clone());
+        batch.save_meta(slot.key, class, slot.base64.0.clone());
     }
     if let Some(mark) = mark {
         batch.mark_snapshot(mark);

@@ -6,8 +6,9 @@ use std::{path::PathBuf, sync::Arc};
 
 use hardlog::{
     MasterKey, Options,
-    fs::disk::DiskFs,
-    inspect::{self, Outcome},
+    fs::DiskFs,
+    inspect::Outcome,
+    internal,
     repair::{self, Loss, Recovered, RepairOptions, Step},
 };
 use serde_json::json;
@@ -50,7 +51,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let from = repair::retry_reads(Arc::new(DiskFs::new(&args.dir)));
-    inspect::check_keys(&*from, keys)?;
+    internal::check_keys(&*from, keys)?;
     staging::outside_snapshots(&args.dir, &args.output)?;
     let staged = StagedDir::new(&args.output)?;
     let to = staged.fs();

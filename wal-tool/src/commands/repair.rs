@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use hardlog::{
     MasterKey,
-    fs::disk::DiskFs,
+    fs::DiskFs,
     repair::{self, RepairOptions},
 };
 

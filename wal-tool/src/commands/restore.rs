@@ -4,13 +4,10 @@ use std::path::{Path, PathBuf};
 
 use hardlog::{
     MasterKey, Mode,
-    backup::{
-        Backup,
-        location::{FILES, MANIFEST},
-        restore,
-    },
-    fs::disk::DiskFs,
+    backup::{Backup, restore},
+    fs::DiskFs,
     inspect::{Outcome, VerifyOptions},
+    internal::location::{FILES, MANIFEST},
 };
 use serde::Serialize;
 

@@ -12,11 +12,11 @@ use std::{
 };
 
 use hardlog::{
-    Error, MasterKey, Options,
-    fs::{Dir, disk::DiskFs},
+    Error, MasterKey, Options, SnapshotStore,
+    fs::{Dir, DiskFs},
     inspect::{self, Finding, ReadFailure, Severity, SnapshotReport, VerifyOptions, VerifyReport},
-    layout::snapshot_name,
-    snapshot::{SnapshotInfo, SnapshotStore},
+    internal::layout::snapshot_name,
+    snapshot::SnapshotInfo,
 };
 use serde::Serialize;
 use serde_json::json;

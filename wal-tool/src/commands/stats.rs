@@ -2,7 +2,10 @@
 
 use std::{io, path::PathBuf};
 
-use hardlog::inspect::{self, Count, Stats, VerifyReport};
+use hardlog::{
+    inspect::VerifyReport,
+    internal::{self, Count, Stats},
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -61,7 +64,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     pin_briefly(source.fs());
     out.spinner("reading");
-    let counted = inspect::stats_of_group(source.fs(), args.selector.key);
+    let counted = internal::stats_of_group(source.fs(), args.selector.key);
     out.clear_progress();
     let (stats, report) = counted?;
     for trouble in &report.troubles {

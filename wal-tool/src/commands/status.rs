@@ -9,8 +9,9 @@ use std::{
 
 use hardlog::{
     MasterKey, Options,
-    fs::{Dir, Fs, LockState, holder_for_people},
+    fs::{Dir, Fs, LockState},
     inspect::{self, Finding, Inventory, Outcome, Role, Severity, VerifyOptions, VerifyReport},
+    internal::format_lock_holder,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -182,13 +183,13 @@ fn human(
 fn lock(lock: &LockState) -> String {
     match lock {
         LockState::Free => "free: no process has the log open".to_owned(),
-        LockState::Held(holder) => format!("live: {}", holder_for_people(holder)),
+        LockState::Held(holder) => format!("live: {}", format_lock_holder(holder)),
         LockState::Stale(holder) => {
-            format!("stale: {}; that process has exited", holder_for_people(holder))
+            format!("stale: {}; that process has exited", format_lock_holder(holder))
         }
         LockState::Unknown(holder) => format!(
             "unknown, assumed live: {}, on another host or in another container",
-            holder_for_people(holder)
+            format_lock_holder(holder)
         ),
     }
 }

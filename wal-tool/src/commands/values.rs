@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, io, ops::ControlFlow, path::PathBuf};
 use hardlog::{
     DataLoss, Error, MasterKey,
     fs::Fs,
-    inspect::{Condition, GroupSummary, LiveEntries, LiveItem, LogItem, Outcome},
+    inspect::{Condition, GroupSummary, LiveEntries, LiveItem, Outcome},
+    internal::LogItem,
 };
 use hardlog_adapter_core::key_values::{
     Header, OWNER_SLOT, Record, UnreadableEntries, digest, join_head,

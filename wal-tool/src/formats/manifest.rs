@@ -15,12 +15,10 @@ use std::{
 };
 
 use hardlog::{
-    backup::{
-        Backup, CopiedFile, describe_files,
-        location::{self, MANIFEST},
-    },
-    fs::{Access, Dir, Fs, disk::DiskFs},
+    backup::{Backup, CopiedFile, describe_files},
+    fs::{Access, Dir, DiskFs, Fs},
     inspect::{Outcome, VerifyReport},
+    internal::location::{self, MANIFEST},
 };
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;

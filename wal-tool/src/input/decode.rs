@@ -12,8 +12,8 @@ use clap::ValueEnum;
 use hardlog::Entry;
 use hardlog_kv_op::op::{Op, Step};
 use hardlog_raft::{
+    core::{Payload, UnknownKind},
     membership::Membership,
-    payload::{Payload, UnknownKind},
     sessions::Request,
 };
 

@@ -12,6 +12,7 @@ use hardlog::{
     MasterKey, Mode, Options,
     fs::Fs,
     inspect::{self, Progress, VerifyOptions, VerifyReport},
+    internal,
 };
 
 use crate::base::{exit::Failure, out::note};
@@ -109,7 +110,7 @@ pub(crate) fn unlock(fs: &dyn Fs, keys: &[MasterKey]) -> Result<Options, Failure
     Ok(Options::new()
         .background(false)
         .snapshots_kept(usize::MAX)
-        .keys(inspect::check_keys(fs, keys)?))
+        .keys(internal::check_keys(fs, keys)?))
 }
 
 /// Like [`unlock`], for an export. Refuses to decrypt unless `--plaintext` was given.

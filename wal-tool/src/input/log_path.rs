@@ -10,9 +10,11 @@ use std::{
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use hardlog::{
-    backup::location::{self, FILES, UNFINISHED, has_segment, is_backup, is_unfinished},
-    error::shell_quote,
     fs::{DiskFs, Fs},
+    internal::{
+        location::{self, FILES, UNFINISHED, has_segment, is_backup, is_unfinished},
+        shell_quote,
+    },
 };
 
 /// Maximum number of subdirectories to search.

@@ -7,9 +7,12 @@ use std::{
 
 use hardlog::{
     Error, MasterKey, SnapshotReader,
-    fs::{Dir, disk::DiskFs},
-    inspect::{self, SingleSegmentFs, VerifyOptions},
-    layout::{Classified, classify, snapshot_name},
+    fs::{Dir, DiskFs},
+    inspect::{self, VerifyOptions},
+    internal::{
+        SingleSegmentFs,
+        layout::{Classified, classify, snapshot_name},
+    },
 };
 
 use crate::{

@@ -13,13 +13,10 @@ use std::{
 };
 
 use hardlog::{
-    Options,
-    fs::{Fs, disk::DiskFs},
-    inspect::{
-        AllLogs, GroupSummary, LiveEntries, LiveItem, LogItem, OrderedLogs, SingleSegmentFs,
-        VerifyReport,
-    },
-    snapshot::SnapshotStore,
+    Options, SnapshotStore,
+    fs::{DiskFs, Fs},
+    inspect::{GroupSummary, LiveEntries, LiveItem, VerifyReport},
+    internal::{AllLogs, LogItem, OrderedLogs, SingleSegmentFs},
 };
 
 use crate::{base::exit::Failure, input::options::GroupSelector};

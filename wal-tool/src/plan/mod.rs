@@ -23,8 +23,8 @@ use std::{
 
 use hardlog::{
     Error, MasterKey, Options,
-    fs::{Dir, Fs, disk::DiskFs},
-    inspect,
+    fs::{Dir, DiskFs, Fs},
+    internal,
     repair::{self, ApplyOptions, Plan, RepairError, RepairOptions, RepairRequest, Step},
 };
 
@@ -97,7 +97,7 @@ impl<'a> PlanCommand<'a> {
         let request = request.cut_groups(|log| !advice::is_companion(log));
         // Read the device, like `verify`, so that a repair sees the damage that was reported.
         let disk = repair::retry_reads(Arc::new(DiskFs::new(dir)));
-        inspect::check_keys(&*disk, keys)?;
+        internal::check_keys(&*disk, keys)?;
         // Validate the backup path before prompting.
         if let Some(backup) = &apply_options.backup {
             outside(backup)?;

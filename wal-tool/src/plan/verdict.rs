@@ -96,7 +96,7 @@ mod tests {
     use hardlog::{
         Log, Options,
         fs::sim::SimFs,
-        layout::segment_name,
+        internal::layout::segment_name,
         repair::{RepairOptions, plan, retry_reads},
     };
 

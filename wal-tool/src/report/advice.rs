@@ -7,12 +7,9 @@ use std::{io, path::Path};
 
 use hardlog::{
     DataLoss,
-    backup::location,
     fs::LockState,
-    inspect::{
-        Advice, Code, Condition, Finding, OnlyCopyStep, Outcome, Severity, Summary, VerifyReport,
-    },
-    layout::RAFT_ENGINE_MARKER,
+    inspect::{Advice, Code, Condition, Finding, Outcome, Severity, Summary, VerifyReport},
+    internal::{OnlyCopyStep, layout::RAFT_ENGINE_MARKER, location},
 };
 use hardlog_adapter_core::key_values::OWNER_SLOT;
 

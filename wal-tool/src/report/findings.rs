@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, io, path::Path};
 
 use hardlog::{
-    Verdict,
     error::Evidence,
     inspect::{Code, Finding, SegmentReport, Severity},
+    internal::Verdict,
 };
 
 use crate::{

@@ -4,10 +4,7 @@
 //! slot, encoded with the application's codec and node id type, and the committed id in another
 //! slot.
 
-use hardlog::{
-    HardState, Index,
-    inspect::{OpenraftSlots, Summary},
-};
+use hardlog::{HardState, Index, inspect::Summary, internal::OpenraftSlots};
 use serde_json::{Value, json};
 
 const VOTE_SLOT: u64 = OpenraftSlots::VOTE;

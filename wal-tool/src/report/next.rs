@@ -9,13 +9,14 @@ use std::{
 
 use hardlog::{
     Error,
-    fs::disk::DiskFs,
-    inspect::{self, Code, Finding, Severity},
+    fs::DiskFs,
+    inspect::{Code, Finding, Severity},
+    internal,
 };
 
 use crate::{base::number::columns, input::options::GroupSelector};
 
-pub(crate) use hardlog::error::shell_quote;
+pub(crate) use hardlog::internal::shell_quote;
 
 /// The placeholder for a key file that only the operator can name.
 const UNKNOWN_KEY_OPTION: &str = " --key-file KEY-FILE";
@@ -49,7 +50,7 @@ fn missing_key_option(dir: &Path) -> &'static str {
     if KEY_OPTIONS.get().is_some_and(|options| !options.is_empty()) {
         return "";
     }
-    let check = || matches!(inspect::check_keys(&DiskFs::new(dir), &[]), Err(Error::Key { .. }));
+    let check = || matches!(internal::check_keys(&DiskFs::new(dir), &[]), Err(Error::Key { .. }));
     let mut known = NEEDS_KEY.lock().unwrap_or_else(PoisonError::into_inner);
     if *known.entry(dir.to_path_buf()).or_insert_with(check) { UNKNOWN_KEY_OPTION } else { "" }
 }

@@ -4,9 +4,9 @@ use std::{fs, ops::ControlFlow, path::Path};
 
 use hardlog::{
     Groups, Log,
-    fs::disk::DiskFs,
-    inspect::{self, DumpOptions, DumpRow, LiveEntries, LiveItem},
-    layout::segment_name,
+    fs::DiskFs,
+    inspect::{LiveEntries, LiveItem},
+    internal::{self, DumpOptions, DumpRow, layout::segment_name},
 };
 
 use crate::{
@@ -88,7 +88,10 @@ fn a_plan_has_the_verdict_of_a_verification() {
 fn a_check_rejects_a_backup_that_a_restore_rejects() {
     let spoilers: [fn(&Path); 3] = [
         |at| fs::write(at.join("manifest.json"), "{").expect("cut the manifest"),
-        |at| fs::remove_file(at.join("log").join(hardlog::layout::index_name(2))).expect("delete"),
+        |at| {
+            fs::remove_file(at.join("log").join(hardlog::internal::layout::index_name(2)))
+                .expect("delete")
+        },
         |at| fs::write(at.join("log/hardlog.raftlog"), "").expect("add a file"),
     ];
     for spoil in spoilers {
@@ -158,7 +161,7 @@ fn following_continues_if_all_listed_segments_are_deleted() {
     };
     let wait = &mut |_: &[_]| ControlFlow::Break(());
     let report =
-        inspect::follow_with_report(&DiskFs::new(&dir), &DumpOptions::default(), each, wait);
+        internal::follow_with_report(&DiskFs::new(&dir), &DumpOptions::default(), each, wait);
     assert_eq!(report.expect("follow the log").outcome().code(), 4);
     assert_eq!(last, 101);
 }

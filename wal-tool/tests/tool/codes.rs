@@ -9,7 +9,7 @@ use hardlog::{
     Log,
     fs::{Dir, sim::SimFs},
     inspect::Code,
-    layout::segment_name,
+    internal::layout::segment_name,
 };
 use serde_json::Value;
 

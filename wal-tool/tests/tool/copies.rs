@@ -146,7 +146,8 @@ fn a_snapshot_is_exported_after_all_segments_are_lost() {
             drop(fs::remove_file(file.path()));
         }
     }
-    let file = format!("many/snapshots/0000000002-{}", hardlog::layout::snapshot_name(20, 1));
+    let file =
+        format!("many/snapshots/0000000002-{}", hardlog::internal::layout::snapshot_name(20, 1));
     for source in ["one", "one 20", "one/snapshots", &file] {
         let line = format!("snapshot export {source} --payload");
         assert_eq!(succeed(home, &format!("{line} --key-file a --plaintext")), "canary snapshot");
@@ -199,7 +200,7 @@ fn elections(home: &std::path::Path) -> std::path::PathBuf {
     }
     log.close().expect("close cleanly");
     logs::write_to(&disk, &home.join("n1"));
-    home.join("n1").join(hardlog::layout::segment_name(1))
+    home.join("n1").join(hardlog::internal::layout::segment_name(1))
 }
 
 fn cut_short(segment: &std::path::Path) {
@@ -311,7 +312,7 @@ fn a_lost_vote_is_still_reported_after_an_open_has_recorded_it() {
     log.append(&[Entry::new(1, 1, PAYLOAD)]).expect("append an entry");
     log.close().expect("close the log");
     assert!(!text(&tool(home.path(), "verify n1").stdout).contains("vote may be lost"));
-    cut_in_payload(&dir.join(hardlog::layout::segment_name(1)));
+    cut_in_payload(&dir.join(hardlog::internal::layout::segment_name(1)));
     Log::open(&dir, options()).and_then(|(log, _)| log.close()).expect("open the log");
     for command in ["verify n1", "status n1", "backup n1 first"] {
         let output = tool(home.path(), command);

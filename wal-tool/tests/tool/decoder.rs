@@ -4,8 +4,8 @@ use std::{fs, path::Path, process::Command};
 
 use hardlog::Log;
 use hardlog_raft::{
+    core::Payload,
     membership::{Member, Membership},
-    payload::Payload,
 };
 
 use crate::{

@@ -1,12 +1,15 @@
 //! Builds healthy and damaged log directories on the simulated disk.
 
-use std::{cell::Cell, fs, io::Write, path::Path, sync::Arc};
+use std::{fs, io::Write, path::Path, sync::Arc};
 
 use hardlog::{
     Entry, EntryId, Groups, HardState, Log, Options,
     fs::{Dir, sim::SimFs},
     inspect,
-    layout::{index_name, segment_name, snapshot_name},
+    internal::{
+        self,
+        layout::{index_name, segment_name, snapshot_name},
+    },
 };
 
 pub(crate) fn options() -> Options {
@@ -299,10 +302,10 @@ pub(crate) fn many_damaged() -> SimFs {
 pub(crate) fn many_corrupt() -> SimFs {
     let disk = many();
     let mut last = None;
-    let mut options_of = inspect::DumpOptions::default();
+    let mut options_of = internal::DumpOptions::default();
     options_of.group = Some(7);
-    inspect::dump(&disk, &options_of, &mut |row| {
-        if let inspect::DumpRow::Entry(entry) = row {
+    internal::dump(&disk, &options_of, &mut |row| {
+        if let internal::DumpRow::Entry(entry) = row {
             last = Some((entry.segment, entry.offset));
         }
         std::ops::ControlFlow::Continue(())

@@ -5,7 +5,7 @@ use std::{fs, path::Path, sync::Arc};
 use hardlog::{
     Entry, Groups, HardState, Log,
     fs::{Dir, sim::SimFs},
-    layout::segment_name,
+    internal::layout::segment_name,
 };
 use hardlog_effort::payloads::Payloads;
 

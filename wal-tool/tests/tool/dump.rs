@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use hardlog::{Entry, HardState, Log};
 use hardlog_kv_op::op::Op;
-use hardlog_raft::{payload::Payload, sessions::Request};
+use hardlog_raft::{core::Payload, sessions::Request};
 use serde_json::{Deserializer, Value};
 
 use crate::{TOOL, code, directories as logs, text, tool};

@@ -4,9 +4,9 @@ use std::{fs, ops::ControlFlow, path::Path};
 
 use hardlog::{
     Log,
-    fs::disk::DiskFs,
-    inspect::{self, DumpOptions, DumpRow, VerifyReport},
-    layout::segment_name,
+    fs::DiskFs,
+    inspect::VerifyReport,
+    internal::{self, DumpOptions, DumpRow, layout::segment_name},
 };
 
 use crate::{code, directories as logs, drills, tool};
@@ -43,7 +43,7 @@ fn follow(dir: &Path, last: u64, then: impl Fn(&mut Log)) -> (Vec<String>, Verif
         if wait_count < 70 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     let report =
-        inspect::follow_with_report(&DiskFs::new(dir), &DumpOptions::default(), each, wait);
+        internal::follow_with_report(&DiskFs::new(dir), &DumpOptions::default(), each, wait);
     (rows, report.expect("follow the log"))
 }
 
@@ -57,7 +57,7 @@ fn damage(dir: &Path, change: fn(&mut [u8])) {
         }
         _ => ControlFlow::Continue(()),
     };
-    inspect::dump(&DiskFs::new(dir), &DumpOptions::default(), each).expect("dump the log");
+    internal::dump(&DiskFs::new(dir), &DumpOptions::default(), each).expect("dump the log");
     let path = dir.join(segment_name(1));
     let mut bytes = fs::read(&path).expect("read the segment");
     change(&mut bytes[offset..]);
@@ -78,7 +78,7 @@ fn new_damage_in_a_sealed_or_the_active_segment_is_shown_as_by_a_dump() {
                 dumped.extend(describe(&row));
                 ControlFlow::Continue(())
             };
-            inspect::dump(&DiskFs::new(dir), &DumpOptions::default(), each).expect("dump the log");
+            internal::dump(&DiskFs::new(dir), &DumpOptions::default(), each).expect("dump the log");
             assert_eq!(followed, dumped);
             assert_eq!(followed.last(), Some(&format!("entry {last} true")));
             assert_eq!(report.outcome().code(), 3);

@@ -5,7 +5,7 @@
 
 use hardlog::{
     fs::{Dir, sim::SimFs},
-    layout::segment_name,
+    internal::layout::segment_name,
 };
 use twox_hash::XxHash3_64;
 

@@ -120,7 +120,7 @@ fn a_zeroed_page_in_a_sealed_segment_shows_in_exactly_the_groups_that_wrote_to_i
     assert!(conditions(home, "store").values().all(|condition| condition == "whole"));
     assert!(conditions(home, "store --damaged").is_empty());
 
-    let segment = dir.join(hardlog::layout::segment_name(2));
+    let segment = dir.join(hardlog::internal::layout::segment_name(2));
     let mut bytes = fs::read(&segment).expect("read the file");
     bytes[20 * 4096..21 * 4096].fill(0);
     fs::write(&segment, bytes).expect("write the file");
@@ -165,7 +165,7 @@ fn listing_snapshots_reads_their_payloads_unless_it_is_quick() {
 #[test]
 fn a_single_segment_of_a_multi_group_directory_can_be_inspected() {
     let home = set_up();
-    let one = format!("many/{}", hardlog::layout::segment_name(6));
+    let one = format!("many/{}", hardlog::internal::layout::segment_name(6));
     fs::rename(home.path().join(&one), home.path().join("copied-segment"))
         .expect("rename the path");
     let verified = tool(home.path(), "verify copied-segment");

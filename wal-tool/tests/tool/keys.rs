@@ -269,7 +269,7 @@ fn a_bundle_is_never_decrypted_and_a_redacted_one_has_no_key_block() {
     let home = set_up();
     let home = home.path();
     succeed(home, "corrupt drill --kind header --seed 1");
-    let segment = fs::read(home.join("log").join(hardlog::layout::segment_name(1)));
+    let segment = fs::read(home.join("log").join(hardlog::internal::layout::segment_name(1)));
     // Part of the wrapped data key.
     let wrapped = &segment.expect("read the file")[168..184];
     let in_hex: String = wrapped.iter().map(|byte| format!("{byte:02x}")).collect();

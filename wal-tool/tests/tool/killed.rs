@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use hardlog::{Log, layout::segment_name};
+use hardlog::{Log, internal::layout::segment_name};
 
 use crate::{
     code, directories as logs, drills, installed,

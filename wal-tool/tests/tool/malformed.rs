@@ -11,7 +11,7 @@ use std::{
 
 use hardlog::{
     fs::sim::Rng,
-    layout::{index_name, segment_name, snapshot_name},
+    internal::layout::{index_name, segment_name, snapshot_name},
 };
 
 use crate::{code, directories as logs, text, tool};

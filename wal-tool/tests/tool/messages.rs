@@ -4,7 +4,7 @@ use std::fs;
 
 use hardlog::{
     Log,
-    layout::{index_name, segment_name},
+    internal::layout::{index_name, segment_name},
 };
 
 use crate::{code, directories as logs, drills, text, tool};

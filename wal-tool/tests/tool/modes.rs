@@ -5,8 +5,7 @@ use std::{fs, io::Write, path::Path, sync::Arc};
 use hardlog::{
     Class, Entry, EntryId, Groups, HardState, Log, MasterKey, Options,
     fs::{Dir, sim::SimFs},
-    inspect::{self, DumpOptions, DumpRow},
-    layout::segment_name,
+    internal::{self, DumpOptions, DumpRow, layout::segment_name},
 };
 use serde_json::Value;
 
@@ -96,7 +95,7 @@ fn batch_of(disk: &SimFs, group: Option<u64>, index: u64) -> (u64, usize) {
         }
         std::ops::ControlFlow::Continue(())
     };
-    inspect::dump(disk, &options, each).expect("dump the log");
+    internal::dump(disk, &options, each).expect("dump the log");
     found.expect("the log has the entry")
 }
 

@@ -8,7 +8,7 @@ use std::{
 
 use hardlog::{
     Batch, Groups, Log, Options,
-    fs::{Fs, disk::DiskFs},
+    fs::{DiskFs, Fs},
 };
 
 use crate::{TOOL, code, tool};

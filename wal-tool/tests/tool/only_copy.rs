@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use hardlog::{
-    Class, DataLoss, EntryId, Error, Groups, Log, error::GroupError, layout::segment_name,
+    Class, DataLoss, EntryId, Error, Groups, Log, error::GroupError, internal::layout::segment_name,
 };
 
 use crate::{
@@ -134,7 +134,7 @@ fn the_record_of_an_adapter_is_acknowledged_too() {
 
 #[test]
 fn a_node_of_hardlog_raft_is_sent_to_its_own_procedure() {
-    use hardlog::hard_state::slots::{FIRST_MEMBERS_SLOT, NODE_SLOT};
+    use hardlog::internal::slots::{FIRST_MEMBERS_SLOT, NODE_SLOT};
 
     let home = truncated_with_slots(&[(NODE_SLOT, &[1; 17]), (FIRST_MEMBERS_SLOT, b"members")]);
     assert!(follow_advice(home.path()).contains("rescue"));

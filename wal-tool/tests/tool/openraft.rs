@@ -40,7 +40,7 @@ fn differing_logs(committed: Option<&[u8]>) -> tempfile::TempDir {
         }
         log.close().expect("close cleanly");
     }
-    let path = home.path().join("n1").join(hardlog::layout::segment_name(1));
+    let path = home.path().join("n1").join(hardlog::internal::layout::segment_name(1));
     let mut bytes = std::fs::read(&path).expect("read the segment");
     let at = bytes.windows(6).position(|it| it == b"second").expect("find the payload");
     bytes[at] ^= 1;

@@ -5,8 +5,11 @@ use hardlog::{
         Dir,
         sim::{Rng, SimFs},
     },
-    inspect::{self, DumpOptions, VerifyOptions},
-    layout::{index_name, segment_name, snapshot_name},
+    inspect::{self, VerifyOptions},
+    internal::{
+        self, DumpOptions,
+        layout::{index_name, segment_name, snapshot_name},
+    },
 };
 use hardlog_effort::budget;
 
@@ -25,7 +28,7 @@ fn look(disk: &SimFs, what: &str) {
         assert!(!report.to_string().is_empty());
     }
     let mut rows = 0_u64;
-    let dumped = inspect::dump(disk, &DumpOptions::default(), &mut |_| {
+    let dumped = internal::dump(disk, &DumpOptions::default(), &mut |_| {
         rows += 1;
         std::ops::ControlFlow::Continue(())
     });

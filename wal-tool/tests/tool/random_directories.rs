@@ -16,12 +16,11 @@ use std::{
 
 use hardlog::{
     fs::{
-        Fs,
-        disk::DiskFs,
+        DiskFs, Fs,
         sim::{Rng, SimFs},
     },
-    inspect::{self, DumpOptions, LiveEntries, LiveItem, SingleSegmentFs, VerifyOptions},
-    layout::segment_name,
+    inspect::{self, LiveEntries, LiveItem, VerifyOptions},
+    internal::{self, DumpOptions, SingleSegmentFs, layout::segment_name},
     repair::{self, RepairOptions},
 };
 use hardlog_effort::{budget, setting};
@@ -114,12 +113,12 @@ fn look(home: &Path) {
         }
     }
     let mut rows = 0_u64;
-    let _ = inspect::dump(&fs, &DumpOptions::default(), &mut |_| {
+    let _ = internal::dump(&fs, &DumpOptions::default(), &mut |_| {
         rows += 1;
         ControlFlow::Continue(())
     });
     assert!(rows < 100_000, "{rows} rows");
-    let _ = inspect::stats(&fs);
+    let _ = internal::stats(&fs);
     if let Ok(window) = LiveEntries::new(&fs) {
         let mut next = window.span().map_or(0, |(first, _)| first);
         let _ = window.entries(&fs, 0..=u64::MAX, &mut |row| {
@@ -135,14 +134,14 @@ fn look(home: &Path) {
     }
     for id in SEGMENTS {
         for offset in [None, Some(8192), Some(20_000), Some(1 << 40)] {
-            let _ = inspect::hex(&fs, id, offset);
+            let _ = internal::hex(&fs, id, offset);
         }
         if let Ok(lone) = SingleSegmentFs::new(DiskFs::new(home.join("n1")), &segment_name(id)) {
             let _ = inspect::verify(&lone, VerifyOptions::new(), &mut |_| {});
         }
     }
     let both: [&dyn Fs; 2] = [&fs, &other];
-    let _ = inspect::diff(&both);
+    let _ = internal::diff(&both);
     for replica in [None, Some(&other as &dyn Fs)] {
         let _ = repair::plan(&fs, &RepairOptions { replica, ..RepairOptions::default() });
     }

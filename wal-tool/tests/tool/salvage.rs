@@ -254,7 +254,7 @@ fn entry_zero_of_openraft_is_restored_or_reported_as_lost() {
     let row: serde_json::Value =
         serde_json::from_str(dump.lines().next().expect("a row")).expect("parse the JSON");
     let reset = usize::try_from(row["offset"].as_u64().expect("an offset")).expect("it is small");
-    let path = dir.join(hardlog::layout::segment_name(1));
+    let path = dir.join(hardlog::internal::layout::segment_name(1));
     let mut bytes = fs::read(&path).expect("read the segment");
     bytes[reset..reset + 300].fill(0);
     fs::write(path, bytes).expect("write the segment");

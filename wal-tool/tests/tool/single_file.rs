@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hardlog::layout::segment_name;
+use hardlog::internal::layout::segment_name;
 
 use crate::{code, directories as logs, text, tool};
 
@@ -52,7 +52,7 @@ fn only_files_with_a_segment_name_or_magic_are_treated_as_segments() {
 
 #[test]
 fn a_copied_snapshot_is_read_on_its_own_and_does_not_make_its_folder_a_log() {
-    let name = hardlog::layout::snapshot_name(100, 5);
+    let name = hardlog::internal::layout::snapshot_name(100, 5);
     for (disk, exit) in
         [(logs::healthy(), 0), (logs::bad_snapshot(), 3), (logs::short_snapshot(), 3)]
     {

@@ -62,7 +62,8 @@ fn a_snapshot_that_could_not_be_checked_is_not_clean() {
     const HEADER_CRC_OFFSET: usize = 100;
     let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::healthy(), &home.path().join("n1"));
-    let path = home.path().join("n1/snapshots").join(hardlog::layout::snapshot_name(100, 5));
+    let path =
+        home.path().join("n1/snapshots").join(hardlog::internal::layout::snapshot_name(100, 5));
     let mut bytes = fs::read(&path).expect("read the snapshot");
     bytes[MAJOR_VERSION_OFFSET] += 1;
     let crc = crc32fast::hash(&bytes[..HEADER_CRC_OFFSET]);

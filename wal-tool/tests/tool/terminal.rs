@@ -291,7 +291,8 @@ fn ctrl_c_removes_partial_output() {
     }
     let start = Instant::now();
     // Until the log exists, its creation could make the directory again just before the exit.
-    while !home.path().join("new.partial").join(hardlog::layout::segment_name(1)).exists() {
+    while !home.path().join("new.partial").join(hardlog::internal::layout::segment_name(1)).exists()
+    {
         assert!(start.elapsed() < LONG, "{}", terminal.screen());
         thread::sleep(Duration::from_millis(5));
     }

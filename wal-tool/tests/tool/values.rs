@@ -157,7 +157,7 @@ fn an_older_value_with_the_same_crc_does_not_pass_for_a_damaged_one() {
         let expected = (!is_current).then(|| values[1].clone());
         assert_eq!(value_of_k(home.path()), expected);
         // This repair drops the damaged put, and all later ones.
-        let found = hardlog::inspect::LiveEntries::new(&hardlog::fs::disk::DiskFs::new(&dir));
+        let found = hardlog::inspect::LiveEntries::new(&hardlog::fs::DiskFs::new(&dir));
         for group in found.expect("read the log").report().added() {
             drills::apply(home.path(), &format!("repair n1 --group {}", group.key.expect("a key")));
         }

@@ -17,7 +17,7 @@ pub(super) fn write_file(path: &Path, contents: &[u8], log_dir: &Path) -> io::Re
     let mut file = fs::File::create_new(path)?;
     // The old store may be on a file system without owners.
     #[cfg(unix)]
-    let _ = hardlog::fs::disk::inherit_owner(&file, path, log_dir);
+    let _ = hardlog::internal::inherit_owner(&file, path, log_dir);
     #[cfg(not(unix))]
     let _ = log_dir;
     file.write_all(contents)?;
@@ -65,7 +65,7 @@ pub fn inherit_access(dir: &Path, target: &Path) -> io::Result<()> {
         let _ = fchown(&file, None, Some(replaced.gid()));
         let _ = file.set_permissions(replaced.permissions());
     }
-    let _ = hardlog::fs::disk::inherit_owner(&file, &std::path::absolute(dir)?, model);
+    let _ = hardlog::internal::inherit_owner(&file, &std::path::absolute(dir)?, model);
     Ok(())
 }
 

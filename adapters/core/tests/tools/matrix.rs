@@ -24,11 +24,9 @@ use hardlog::{
         Dir, Fs,
         sim::{Rng, SimFs},
     },
-    inspect::{
-        self, Advice, LiveEntries, LiveItem, OnlyCopyStep, Outcome, VerifyOptions, VerifyReport,
-    },
-    layout::segment_name,
-    repair::{self, ApplyOptions, Plan, RepairOptions},
+    inspect::{self, Advice, LiveEntries, LiveItem, Outcome, VerifyOptions, VerifyReport},
+    internal::{self, OnlyCopyStep, layout::segment_name},
+    repair::{ApplyOptions, Plan, RepairOptions},
 };
 use hardlog_effort::{budget, setting};
 
@@ -59,7 +57,7 @@ pub(crate) trait Client: Sized {
     fn start(disk: &SimFs) -> Result<(), String>;
     /// Follows the advice for an only copy that has lost synced data.
     fn accept_loss(disk: &SimFs) {
-        repair::acknowledge_losses(Arc::new(disk.clone()), &options(), &[Self::GROUP]).unwrap();
+        internal::acknowledge_losses(Arc::new(disk.clone()), &options(), &[Self::GROUP]).unwrap();
     }
     /// Starts on a damaged log, fetches the damaged data from `peer`, and stops.
     fn start_and_fetch(_disk: &SimFs, _peer: &SimFs) -> Result<(), String> {

@@ -8,6 +8,7 @@ use hardlog::{
     backup::backup,
     fs::{Fs, sim::SimFs},
     inspect::{self, Code, Outcome, Severity, VerifyOptions, VerifyReport},
+    internal,
     repair::{self, RepairOptions, Step},
 };
 
@@ -38,7 +39,7 @@ pub(crate) fn assert_sound<'a>(disks: impl IntoIterator<Item = &'a SimFs>) {
     }
     if disks.len() > 1 {
         let all: Vec<_> = disks.iter().map(|disk| disk as &dyn Fs).collect();
-        let report = inspect::diff(&all).unwrap();
+        let report = internal::diff(&all).unwrap();
         assert!(report.is_consistent(), "{:?}", report.findings);
     }
 }

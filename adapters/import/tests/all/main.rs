@@ -13,7 +13,6 @@ mod join;
 mod keys;
 mod power;
 mod purged;
-mod released;
 mod revert;
 mod round_trips;
 mod source;

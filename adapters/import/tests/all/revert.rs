@@ -184,7 +184,7 @@ fn a_damaged_running_or_missing_log_is_refused_and_keeps_its_originals() {
     running.write(&[(5, Op::Append(vec![entry(77, 1, 40)]))], 0, true);
     drop(running);
     for id in inspect::list_files(&hardlog::fs::DiskFs::new(&dir)).unwrap().segments.keys() {
-        let path = dir.join(hardlog::layout::segment_name(*id));
+        let path = dir.join(hardlog::internal::layout::segment_name(*id));
         let mut bytes = fs::read(&path).unwrap();
         if let Some(at) = bytes.windows(40).position(|it| it == [77; 40]) {
             bytes[at] ^= 1;

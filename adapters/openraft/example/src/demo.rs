@@ -13,7 +13,7 @@ use std::{
 };
 
 use hardlog::{
-    fs::disk::DiskFs,
+    fs::DiskFs,
     inspect::{self, Severity, VerifyOptions},
 };
 use tokio::{net::TcpSocket, time::sleep};

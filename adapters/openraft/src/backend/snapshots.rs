@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, MutexGuard},
 };
 
-use hardlog::{Batch, EntryId, SnapshotMark, SnapshotReader, SnapshotWriter};
+use hardlog::{Batch, EntryId, SnapshotMark, SnapshotReader, snapshot::SnapshotWriter};
 
 use super::{Backend, OpenLog, STAGED_SNAPSHOT, lock};
 use crate::{error::Error, pool::Pool};

@@ -7,7 +7,10 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use hardlog::{EntryId, SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotStore};
+use hardlog::{
+    EntryId, SnapshotReader, SnapshotStore,
+    snapshot::{SnapshotInfo, SnapshotOffer},
+};
 use openraft::type_config::alias::SnapshotMetaOf;
 
 use super::{

@@ -142,13 +142,6 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         self.backend.faulty_entries()
     }
 
-    /// The released name of [`Self::faulty_entries`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn lacks(&self) -> Vec<FaultyEntry> {
-        self.faulty_entries()
-    }
-
     /// Repairs faulty entries with copies from members of the same Raft group. Each copy must have
     /// the stored id and must decode. Its bytes may differ from the lost ones, because each node
     /// encodes an entry itself. Blocks until the entries are durable.

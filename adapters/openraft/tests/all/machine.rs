@@ -242,7 +242,7 @@ fn a_corrupt_snapshot_is_not_replaced_by_one_of_dropped_entries() {
             now(now(machine.get_snapshot_builder()).build_snapshot()).unwrap();
         }
         let disk = disk.kill_image();
-        disk.flip_bit(Dir::Snapshots, &hardlog::layout::snapshot_name(9, 2), 20, 3);
+        disk.flip_bit(Dir::Snapshots, &hardlog::internal::layout::snapshot_name(9, 2), 20, 3);
         let store = v0_10::LogStore::<C, Bincode>::inline(open(&disk));
         let machine = Machine::open(&store, Lines::default());
         assert_eq!(machine.ok().and_then(|mut machine| applied(&mut machine).0), restored);
@@ -252,7 +252,7 @@ fn a_corrupt_snapshot_is_not_replaced_by_one_of_dropped_entries() {
 /// openraft asks for the current snapshot again after each failed transfer.
 #[tokio::test]
 async fn a_snapshot_that_becomes_corrupt_or_is_deleted_is_replaced() {
-    let name = hardlog::layout::snapshot_name(499, 1);
+    let name = hardlog::internal::layout::snapshot_name(499, 1);
     // The header, the payload and the whole file.
     for offset in [Some(20), Some(5000), None] {
         let disk = SimFs::new(1);

@@ -20,7 +20,6 @@ mod migrate;
 mod power;
 mod power_cuts;
 mod random_calls;
-mod released;
 mod replicas;
 mod restarts_0_9;
 mod shortages;

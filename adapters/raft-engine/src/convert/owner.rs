@@ -14,7 +14,7 @@ use std::{
 
 use hardlog::{
     fs::Dir,
-    layout::{Classified, classify},
+    internal::layout::{Classified, classify},
 };
 use rustix::process::geteuid;
 

@@ -19,7 +19,7 @@ use std::{
 
 use hardlog::{
     fs::{Dir, DiskFs, Fs},
-    layout::{Classified, classify, segment_name},
+    internal::layout::{Classified, classify, segment_name},
 };
 
 use super::owner::{Owner, take_back_on_error};

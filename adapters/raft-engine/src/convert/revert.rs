@@ -28,7 +28,7 @@ use std::{fs, io, path::Path};
 use hardlog::{
     Options,
     fs::Dir,
-    layout::{Classified, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, classify},
+    internal::layout::{Classified, RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER, classify},
 };
 
 use self::current::{check_forgotten_spill, current_originals};

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use hardlog::{Groups, Log, MasterKey, Options, layout::RAFT_ENGINE_GUARD};
+use hardlog::{Groups, Log, MasterKey, Options, internal::layout::RAFT_ENGINE_GUARD};
 use hardlog_raft_engine::{Config, Engine, Error, ReadableSize};
 
 use crate::model::{self, Model, append, put};

@@ -17,9 +17,10 @@ use std::{
 use hardlog::{
     EntryId, Log, Options,
     fs::{
-        Fs, SyncPoint,
+        Fs,
         sim::{Model, Rng, SimFs},
     },
+    internal::SyncPoint,
 };
 use hardlog_effort::payloads::Payloads;
 use hardlog_raft_rs::{

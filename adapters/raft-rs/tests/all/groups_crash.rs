@@ -12,9 +12,10 @@ use std::{
 use hardlog::{
     Groups, Options,
     fs::{
-        Fs, SyncPoint,
+        Fs,
         sim::{EIO, Effect, Fault, Model, Rng, SimFs, When},
     },
+    internal::SyncPoint,
 };
 use hardlog_effort::payloads::Payloads;
 use hardlog_raft_rs::{

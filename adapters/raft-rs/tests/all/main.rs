@@ -23,7 +23,6 @@ mod plain;
 #[path = "../../../core/tests/power/mod.rs"]
 mod power;
 mod recovery;
-mod released;
 mod shared;
 mod simulation;
 mod single_faults;

@@ -5,8 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use hardlog::{
     DataLoss, Groups, Options,
     fs::{
-        Fs,
-        disk::DiskFs,
+        DiskFs, Fs,
         sim::{Model, Rng, SimFs},
     },
     inspect::{Advice, VerifyOptions, verify},

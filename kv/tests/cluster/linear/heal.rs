@@ -10,9 +10,12 @@ use std::{
 };
 
 use hardlog::{
-    fs::{Dir, Fs, disk::DiskFs},
-    inspect::{self, Code, DumpOptions, Finding, Row, Severity, VerifyOptions},
-    layout::{segment_name, snapshot_name},
+    fs::{Dir, DiskFs, Fs},
+    inspect::{self, Code, Finding, Severity, VerifyOptions},
+    internal::{
+        self, DumpOptions, DumpRow as Row,
+        layout::{segment_name, snapshot_name},
+    },
 };
 use hardlog_kv::{client::Connection, resp::Reply};
 
@@ -48,7 +51,7 @@ fn damage(dir: &Path, kind: Kind, third: u64, rng: &mut Rng) -> String {
     let disk = DiskFs::new(dir);
     let found = inspect::list_files(&disk).unwrap();
     let (mut heads, mut payloads) = (Vec::new(), Vec::new());
-    inspect::dump(&disk, &DumpOptions::default(), &mut |row| {
+    internal::dump(&disk, &DumpOptions::default(), &mut |row| {
         match row {
             Row::Batch(batch) => heads.push((batch.segment, batch.offset)),
             Row::Entry(entry) if entry.payload.len() > 1000 => {
@@ -186,7 +189,7 @@ fn corruption_on_any_node_is_repaired_without_violating_linearizability() {
     cluster.nodes.stop_all().unwrap();
     let disks: Vec<_> = dirs.iter().map(DiskFs::new).collect();
     let disks: Vec<&dyn Fs> = disks.iter().map(|disk| disk as &dyn Fs).collect();
-    let report = inspect::diff(&disks).unwrap();
+    let report = internal::diff(&disks).unwrap();
     assert!(report.is_consistent(), "{:?}", report.differences);
     for dir in dirs {
         assert!(errors(&dir).is_empty(), "unrepaired damage: {:#?}", errors(&dir));

@@ -11,10 +11,10 @@ use std::{
 };
 
 use hardlog::{
-    fs::disk::DiskFs,
+    fs::DiskFs,
     inspect::{self, LiveEntries, LiveItem, VerifyOptions},
 };
-use hardlog_raft::sim::lab::locate;
+use hardlog_raft::internal::sim::lab::locate;
 
 /// The maximum number of entries to display.
 const ENTRIES_SHOWN_MAX: u64 = 24;
@@ -136,7 +136,7 @@ fn flip(file: &Path, batch: u64, payload: &[u8]) -> io::Result<Option<u64>> {
 
 #[cfg(test)]
 mod tests {
-    use hardlog::{Entry, Log, OnDamage, Options, Verdict};
+    use hardlog::{Entry, Log, OnDamage, Options, internal::Verdict};
     use tempfile::TempDir;
 
     use super::*;

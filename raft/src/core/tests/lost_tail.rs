@@ -4,10 +4,10 @@ use hardlog::{EntryId, HardState};
 
 use super::net::{Net, memory, message_from};
 use crate::{
-    VotingRestriction,
     config::Config,
     core::{Change, RoleName},
     message::{Body, Message},
+    status::VotingRestriction,
 };
 
 /// Node 1 lost the end of its log in term 2: it had acknowledged entry 3 to node 2, which leads.

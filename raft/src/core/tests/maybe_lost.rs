@@ -4,8 +4,12 @@ use hardlog::{EntryId, HardState};
 
 use super::net::{Net, memory, message_from};
 use crate::{
-    Member, Membership, VotingRestriction, config::Config, core::PeerState,
-    membership::Configuration, message::Body, restriction::Restriction,
+    config::Config,
+    core::PeerState,
+    membership::{Configuration, Member, Membership},
+    message::Body,
+    restriction::Restriction,
+    status::VotingRestriction,
 };
 
 /// Node 1 restarted in term 2 with two entries, and may have lost later ones.

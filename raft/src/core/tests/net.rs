@@ -470,7 +470,7 @@ fn offer(from: NodeId, to: NodeId, node: &Node, first: &Membership) -> Message {
     }
     let meta = configuration.encode().into();
     let chunk = crate::message::SnapshotChunk {
-        offer: hardlog::SnapshotOffer { id: log.prev, meta, len: 0, crc: None },
+        offer: hardlog::snapshot::SnapshotOffer { id: log.prev, meta, len: 0, crc: None },
         offset: 0,
         data: Bytes::new(),
     };

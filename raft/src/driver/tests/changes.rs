@@ -5,7 +5,7 @@ use hardlog::fs::sim::Model;
 use hardlog_effort::{budget, is_full};
 
 use super::cluster::TestCluster;
-use crate::{Member, RoleName, core::Change};
+use crate::{RoleName, core::Change, membership::Member};
 
 struct Run {
     cluster: TestCluster,

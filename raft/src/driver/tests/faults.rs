@@ -12,10 +12,11 @@ use hardlog::{
 
 use super::{super::Output, cluster::TestCluster};
 use crate::{
-    Error, ProposeError, RoleName, VotingRestriction,
+    Error, ProposeError, RoleName,
     message::{AppendReply, Body},
     node::startup,
     restriction::{self, Restriction},
+    status::VotingRestriction,
     tasks::Report,
 };
 

@@ -13,11 +13,12 @@ use super::{
     repair::{SMALL_SEGMENTS, cluster, open},
 };
 use crate::{
-    Change, Configuration, Member, Membership, RoleName, VotingRestriction, boot,
+    RoleName, boot,
+    membership::{Change, Configuration, Member, Membership},
     message::NodeId,
     payload::Payload,
     restriction::{self, Restriction},
-    status::RecoveryState,
+    status::{RecoveryState, VotingRestriction},
     transport::Admission,
 };
 

@@ -12,7 +12,9 @@ use hardlog::{
 };
 
 use super::cluster::TestCluster;
-use crate::{RoleName, VotingRestriction, boot, core::Change, message::NodeId, restriction};
+use crate::{
+    RoleName, boot, core::Change, message::NodeId, restriction, status::VotingRestriction,
+};
 
 /// A snapshot interval that no test reaches, but for which [`TestCluster::new`] uses small segments.
 pub(super) const SMALL_SEGMENTS: u64 = 1 << 20;

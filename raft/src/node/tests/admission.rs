@@ -9,7 +9,7 @@ use super::{
     membership::change,
     records::await_recorded,
 };
-use crate::{Change, Error, NodeId, boot, rescue::Rescue};
+use crate::{Error, NodeId, boot, membership::Change, rescue::Rescue};
 
 fn has_refused(cluster: &Cluster, id: NodeId, text: &str) -> bool {
     cluster.handle(id).refusals().last.is_some_and(|(_, why)| why.contains(text))

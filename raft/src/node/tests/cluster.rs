@@ -18,9 +18,13 @@ use tempfile::TempDir;
 
 use super::{membership::transfer, retries::Replies};
 use crate::{
-    Change, Command, Config, Contacts, Error, FrozenSnapshot, Handle, Member, Node, NodeConfig,
-    NodeId, ProposeError, RoleName, StateMachine, Status, state_machine::APPLY_BATCH_COMMANDS,
-    trace::Tracer, transport::tests::ports::reserve_port, types::RepairConfig,
+    Command, Config, Error, FrozenSnapshot, Handle, Node, NodeConfig, NodeId, ProposeError,
+    RoleName, StateMachine, Status,
+    membership::{Change, Member},
+    state_machine::APPLY_BATCH_COMMANDS,
+    trace::Tracer,
+    transport::tests::ports::reserve_port,
+    types::{Contacts, RepairConfig},
 };
 
 /// The size of a segment. It is small, because recovery scans the unused space too.

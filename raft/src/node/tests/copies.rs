@@ -3,13 +3,17 @@
 
 use std::{collections::BTreeMap, net::TcpListener};
 
-use hardlog::{Batch, Log, hard_state::slots::RELOCATED_SLOT};
+use hardlog::{Batch, Log, internal::slots::RELOCATED_SLOT};
 
 use super::{
     cluster::{Cluster, until},
     repair::{corrupt_snapshots, with_snapshots},
 };
-use crate::{Change, Configuration, Member, NodeId, boot, transport::tests::ports};
+use crate::{
+    NodeId, boot,
+    membership::{Change, Configuration, Member},
+    transport::tests::ports,
+};
 
 struct Original(Vec<TcpListener>);
 

@@ -13,7 +13,8 @@ use std::{
 
 use super::cluster::{Cluster, Journal, WAIT, temp_dir};
 use crate::{
-    Change, Member, Node, NodeConfig, ProposeError,
+    Node, NodeConfig, ProposeError,
+    membership::{Change, Member},
     sessions::{Limits, Session, SessionError, SessionReply, Sessions},
 };
 

@@ -6,8 +6,8 @@ use hardlog::{Batch, Entry, EntryId, Index, Log};
 
 use super::on_disk::{Counter, load, log_with_old_commit_index};
 use crate::{
-    Error, Membership, boot,
-    membership::{Change, Configuration},
+    Error, boot,
+    membership::{Change, Configuration, Membership},
     payload::Payload,
     restriction,
 };

@@ -10,7 +10,8 @@ use hardlog::{EntryId, LogId};
 
 use super::cluster::{Cluster, WAIT, until};
 use crate::{
-    Config, Message,
+    Config,
+    core::Message,
     message::Body,
     trace::Tracer,
     transport::{Settings, Transport},

@@ -9,7 +9,11 @@ use super::{
     cluster::{Cluster, WAIT, until},
     records::await_recorded,
 };
-use crate::{AdminError, Change, Config, Handle, Member, NodeId, Refused};
+use crate::{
+    AdminError, Config, Handle, NodeId,
+    core::Refused,
+    membership::{Change, Member},
+};
 
 pub(super) fn change(handle: &Handle, change: Change) -> Result<u64, AdminError> {
     let (sender, answer) = channel();

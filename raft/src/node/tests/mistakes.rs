@@ -10,8 +10,8 @@ use super::{
     records::await_recorded,
 };
 use crate::{
-    Config, Membership, Node, NodeConfig, NodeId, boot, identity, origin, rescue::Rescue,
-    status::RecoveryState,
+    Config, Node, NodeConfig, NodeId, boot, identity, membership::Membership, origin,
+    rescue::Rescue, status::RecoveryState,
 };
 
 fn open(cluster: &Cluster, id: NodeId) -> Log {

@@ -10,9 +10,9 @@ use std::{
 
 use hardlog::{
     Error as LogError, Index, MasterKey, Mode, Options,
-    fs::disk::DiskFs,
-    inspect::{self, DumpOptions, Row},
-    layout::segment_name,
+    fs::DiskFs,
+    inspect,
+    internal::{self, DumpOptions, DumpRow as Row, layout::segment_name},
 };
 
 use super::{
@@ -21,8 +21,9 @@ use super::{
     repair::{corrupt_snapshots, segments},
 };
 use crate::{
-    AdminError, Change, Config, Error, Member, Node, NodeConfig, NodeId,
+    AdminError, Config, Error, Node, NodeConfig, NodeId,
     core::Refused,
+    membership::{Change, Member},
     rescue::{Restore, RestoreError},
     status::RecoveryState,
     trace::{Header, Tracer},
@@ -97,7 +98,7 @@ fn stored_entries(dir: &Path) -> BTreeMap<Index, (PathBuf, u64)> {
     let mut found = BTreeMap::new();
     let mut options = DumpOptions::default();
     options.stored = true;
-    inspect::dump(&DiskFs::new(dir), &options, &mut |row| {
+    internal::dump(&DiskFs::new(dir), &options, &mut |row| {
         if let Row::Entry(entry) = row {
             let file = dir.join(segment_name(entry.segment));
             let (offset, len) = entry.stored_at;

@@ -6,7 +6,11 @@ use super::{
     cluster::{Cluster, until},
     membership::change,
 };
-use crate::{AdminError, Change, ChangeError, Member, NodeId, Refused};
+use crate::{
+    AdminError, NodeId,
+    core::Refused,
+    membership::{Change, ChangeError, Member},
+};
 
 /// Assigns new addresses to nodes. Their peers learn them only once those nodes start.
 fn moves(cluster: &mut Cluster, ids: impl Iterator<Item = NodeId>) -> Vec<(NodeId, TcpListener)> {

@@ -14,10 +14,11 @@ use super::{
     futures::{block_on, single},
 };
 use crate::{
-    Command, Config, Error, FrozenSnapshot, Membership, Node, ProposeError, RoleName, StateMachine,
+    Command, Config, Error, FrozenSnapshot, Node, ProposeError, RoleName, StateMachine,
     boot::Boot,
     core::Identity,
     identity,
+    membership::Membership,
     payload::Payload,
     rescue::Rescue,
     sessions::{Limits, Session, SessionError, Sessions},

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use hardlog::{
-    fs::disk::DiskFs,
-    hard_state::slots::SEEN_SLOT,
+    fs::DiskFs,
     inspect::{self, VerifyOptions},
+    internal::slots::SEEN_SLOT,
 };
 
 use super::cluster::{Cluster, until};

@@ -4,9 +4,9 @@ use std::{fs, net::TcpListener};
 
 use hardlog::{
     Entry, Log,
-    fs::disk::DiskFs,
-    hard_state::slots::CONFIGURATION_SLOTS,
+    fs::DiskFs,
     inspect::{self, VerifyOptions},
+    internal::slots::CONFIGURATION_SLOTS,
 };
 
 use super::{
@@ -17,10 +17,10 @@ use super::{
     },
 };
 use crate::{
-    NodeId, VotingRestriction,
+    NodeId,
     payload::Payload,
     restriction::{self, Restriction},
-    status::RecoveryState,
+    status::{RecoveryState, VotingRestriction},
     types::RepairConfig,
 };
 

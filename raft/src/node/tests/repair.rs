@@ -11,9 +11,9 @@ use std::{
 
 use hardlog::{
     Options,
-    fs::{Fs, disk::DiskFs},
-    inspect::{self, DumpOptions, Row, VerifyOptions},
-    layout::segment_name,
+    fs::{DiskFs, Fs},
+    inspect::{self, VerifyOptions},
+    internal::{self, DumpOptions, DumpRow as Row, layout::segment_name},
     repair::{self, ApplyOptions, RepairOptions},
 };
 
@@ -23,7 +23,10 @@ use super::{
     records::counters,
 };
 use crate::{
-    Change, Config, Error, Member, NodeId, ProposeError, status::RecoveryState, types::RepairConfig,
+    Config, Error, NodeId, ProposeError,
+    membership::{Change, Member},
+    status::RecoveryState,
+    types::RepairConfig,
 };
 
 /// Commands that fill several segments.
@@ -159,7 +162,7 @@ fn a_corrupt_snapshot_is_fetched_from_a_peer_even_without_a_leader() {
 /// Segment and offset of the batches that hold entries.
 fn batches(dir: &Path) -> Vec<(u64, u64)> {
     let mut found = Vec::new();
-    inspect::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| {
+    internal::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| {
         if let Row::Entry(entry) = row {
             found.push((entry.segment, entry.offset));
         }

@@ -5,7 +5,7 @@ use std::{fs, net::TcpListener, sync::Arc};
 use hardlog::{
     Class, Entry, HardState, Log, Options,
     fs::sim::{Model, Rng, SimFs},
-    hard_state::slots::DISOWNED_SLOT,
+    internal::slots::DISOWNED_SLOT,
 };
 
 use super::{
@@ -13,8 +13,15 @@ use super::{
     membership::change,
 };
 use crate::{
-    Change, Error, Member, Membership, NodeId, RoleName, VotingRestriction, boot::Boot, identity,
-    origin::Origin, payload::Payload, rescue::Rescue, restriction,
+    Error, NodeId, RoleName,
+    boot::Boot,
+    identity,
+    membership::{Change, Member, Membership},
+    origin::Origin,
+    payload::Payload,
+    rescue::Rescue,
+    restriction,
+    status::VotingRestriction,
 };
 
 fn open(cluster: &Cluster, id: NodeId) -> Log {

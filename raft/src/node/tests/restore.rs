@@ -12,7 +12,7 @@ use std::{
 use hardlog::{
     Index, Log, Options,
     fs::{
-        disk::DiskFs,
+        DiskFs,
         sim::{Model, Rng, SimFs},
     },
 };
@@ -22,7 +22,8 @@ use super::{
     repair::{corrupt_payload, corrupt_snapshots, segments},
 };
 use crate::{
-    Member, Membership, Node, NodeConfig, boot, identity,
+    Node, NodeConfig, boot, identity,
+    membership::{Member, Membership},
     rescue::{Restore, RestoreError},
     restriction,
     status::VotingRestriction,

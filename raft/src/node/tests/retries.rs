@@ -13,7 +13,7 @@ use super::{
     cluster::{Cluster, Journal, WAIT, read, until},
     membership::change,
 };
-use crate::{AdminError, Change, Command, FrozenSnapshot, ProposeError, StateMachine};
+use crate::{AdminError, Command, FrozenSnapshot, ProposeError, StateMachine, membership::Change};
 
 /// The reply to each command that a node of the cluster has applied.
 #[derive(Clone, Default)]

@@ -3,8 +3,8 @@
 use std::{net::TcpListener, ops::ControlFlow, sync::Arc};
 
 use hardlog::{
-    fs::{Fs, disk::DiskFs},
-    inspect::{DumpOptions, Row, dump},
+    fs::{DiskFs, Fs},
+    internal::{DumpOptions, DumpRow as Row, dump},
     repair::{self, ApplyOptions, RepairOptions},
 };
 
@@ -99,11 +99,12 @@ fn a_node_that_may_have_lost_a_vote_starts_only_after_a_rescue() {
     let losses: [fn(&std::path::Path); 2] = [
         |dir| {
             let (mut log, _) = hardlog::Log::open(dir, hardlog::Options::new()).unwrap();
-            crate::restriction::record(&mut log, crate::VotingRestriction::LostVote).unwrap();
+            crate::restriction::record(&mut log, crate::status::VotingRestriction::LostVote)
+                .unwrap();
         },
         |dir| {
             let backup = dir.with_extension("backup");
-            let [from, to] = [dir, &backup].map(hardlog::fs::disk::DiskFs::new);
+            let [from, to] = [dir, &backup].map(hardlog::fs::DiskFs::new);
             hardlog::backup::backup(&from, &to, &mut |_| {}).unwrap();
             std::fs::remove_dir_all(dir).unwrap();
             std::fs::rename(backup, dir).unwrap();
@@ -223,7 +224,7 @@ fn a_write_does_not_wait_for_a_tick() {
 
 /// The entries of each batch that has any, in write order.
 fn entries_by_batch(dir: &std::path::Path) -> Vec<u64> {
-    let fs = hardlog::fs::disk::DiskFs::new(dir);
+    let fs = hardlog::fs::DiskFs::new(dir);
     let mut batches = vec![0];
     dump(&fs, &DumpOptions::default(), &mut |row| {
         match row {
@@ -297,7 +298,7 @@ fn founders_beyond_the_limits_of_a_membership_are_a_configuration_error() {
     let address = listener.local_addr().unwrap();
     for (ids, about_len) in [(1..=33, 0), (0..=1, 0), (1..=1, 49)] {
         cluster.peers = ids.map(|id| (id, address)).collect();
-        let mut contacts = crate::Contacts::default();
+        let mut contacts = crate::types::Contacts::default();
         contacts.about.insert(1, vec![0; about_len].into());
         let started = Node::builder(cluster.config(1)).contacts(contacts).start(Journal::default());
         assert!(matches!(started, Err(Error::Config(_))), "{started:?}");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use hardlog::{
     Class, Index, Log, Options, Term,
     fs::{Fs, sim::SimFs},
-    hard_state::slots::ABSTAIN_SLOT,
+    internal::slots::ABSTAIN_SLOT,
     repair::{self, ApplyOptions, RepairOptions},
 };
 

@@ -6,13 +6,17 @@ use hardlog::fs::{
 };
 
 use super::*;
-use crate::{Change, Member, sim::null_machine::NullStateMachine};
 use crate::{
     call::AdminRequest,
     sim::scenario::{
         SETTLE_MILLIS, admin_request, cluster_with_leader, commit, leader_and_followers,
         new_cluster, process, request_removal, run_for, setting, stall_syncs, take_snapshot,
     },
+};
+use crate::{
+    membership::{Change, Member},
+    sim::null_machine::NullStateMachine,
+    transport::VERSION,
 };
 
 #[test]

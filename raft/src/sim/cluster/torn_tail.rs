@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use hardlog::{
-    Class, EntryId, Index, Log, Options, fs::sim::SimFs, hard_state::slots::MAYBE_LOST_SLOT,
+    Class, EntryId, Index, Log, Options, fs::sim::SimFs, internal::slots::MAYBE_LOST_SLOT,
 };
 
 use super::{SimCluster, loss};

@@ -69,10 +69,6 @@ pub struct NodeStatus {
     pub retired: bool,
 }
 
-/// The released name of [`NodeStatus`].
-#[doc(hidden)]
-pub type Sight = NodeStatus;
-
 /// The result of [`Lab::tear`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Torn {

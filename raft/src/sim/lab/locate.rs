@@ -8,7 +8,8 @@ use std::{ops::ControlFlow, path::PathBuf};
 use hardlog::{
     Index, Result,
     fs::Fs,
-    inspect::{self, BatchKind, DumpOptions, Row, VerifyOptions},
+    inspect::{self, VerifyOptions},
+    internal::{self, BatchKind, DumpOptions, DumpRow as Row},
 };
 
 /// Returns the segment number, offset and length in bytes of the last regular batch. Returns `None`
@@ -27,7 +28,7 @@ pub fn last_batch(fs: &dyn Fs) -> Result<Option<(u64, u64, u64)>> {
         }
         ControlFlow::Continue(())
     };
-    inspect::dump(fs, &DumpOptions::default(), &mut each)?;
+    internal::dump(fs, &DumpOptions::default(), &mut each)?;
     Ok(last.filter(|(segment, ..)| *segment == newest))
 }
 
@@ -47,7 +48,7 @@ pub fn payload(fs: &dyn Fs, index: Index) -> Result<Option<(u64, u64, Vec<u8>)>>
         }
         ControlFlow::Continue(())
     };
-    inspect::dump(fs, &DumpOptions::default(), &mut each)?;
+    internal::dump(fs, &DumpOptions::default(), &mut each)?;
     Ok(found)
 }
 

@@ -365,7 +365,7 @@ fn invalid_messages_fail_with_the_matching_error() {
 fn a_chunk_lies_within_its_snapshot() {
     let chunk = |offset, len| {
         let id = EntryId::new(8, 3);
-        let offer = hardlog::SnapshotOffer { id, meta: vec![].into(), len: 9, crc: None };
+        let offer = hardlog::snapshot::SnapshotOffer { id, meta: vec![].into(), len: 9, crc: None };
         let data = vec![0; len].into();
         validate([(3, Body::Snapshot(SnapshotChunk { offer, offset, data }))])
     };

@@ -54,7 +54,7 @@ fn a_peer_receives_the_address_notice_and_later_notices() {
     let (sender, observed) = channel();
     let sender = Mutex::new(sender);
     let on_notice = move |from, notice| drop(sender.lock().unwrap().send((from, notice)));
-    let own = crate::Member::at(at_b);
+    let own = crate::membership::Member::at(at_b);
     let context = PeerContext {
         on_notice: Box::new(on_notice),
         own_member: Some(own),

@@ -1,6 +1,6 @@
 //! The tests of eliben/raft, part 3.
 
-use hardlog_raft::sim::lab::Lab;
+use hardlog_raft::internal::sim::lab::Lab;
 
 use super::{
     harness::{Disks, Servers, command, reachable, servers},

@@ -14,7 +14,7 @@ use std::{
 
 use hardlog_effort::{budget, is_full};
 use hardlog_raft::{
-    sim::{
+    internal::sim::{
         artifacts,
         lab::{Lab, Seed},
     },

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hardlog_raft::{
     Config,
-    sim::lab::{Compaction, Lab, Seed},
+    internal::sim::lab::{Compaction, Lab, Seed},
 };
 
 use super::{

@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::{
-    Error, RecoveryReport, Verdict,
+    Error, RecoveryReport,
     fs::sim::{Model, Rng},
+    segment::verdict::Verdict,
 };
 
 fn open(fs: &SimFs) -> crate::Result<RecoveryReport> {

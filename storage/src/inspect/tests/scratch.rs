@@ -5,7 +5,8 @@ use std::{ops::ControlFlow, sync::Arc};
 use crate::{
     Entry, Groups, Options,
     fs::{Dir, Fs, sim::SimFs, write_full},
-    inspect::{LiveEntries, LogItem},
+    inspect::LiveEntries,
+    internal::LogItem,
 };
 
 const ENTRY_LEN: usize = 2 << 10;

@@ -8,12 +8,13 @@ mod packed;
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    Batch, Class, Entry, Error, Groups, Log, MasterKey, Mode, OnDamage, Options, ReadMode,
+    Batch, Class, Entry, Error, Groups, Log, MasterKey, Mode, OnDamage, Options,
     error::InvalidBatch,
     fs::{
         Dir,
         sim::{Call, EIO, Effect, Fault, Image, Model, Rng, SimFs, When},
     },
+    options::ReadMode,
 };
 
 const CANARY: &str = "a secret that must not reach the disk";

@@ -58,7 +58,7 @@ pub(crate) struct LogPlan {
     /// The snapshot files that are corrupt or cover dropped entries.
     pub(crate) unusable_snapshots: Vec<String>,
     /// The step that returns to the log before a lost batch, if any.
-    rewind_step: Option<Step>,
+    pub(super) rewind_step: Option<Step>,
     /// The step that changes the snapshot, if any.
     pub(crate) snapshot_step: Option<Step>,
     pub(crate) loss: Option<Loss>,

@@ -7,7 +7,8 @@ use super::*;
 use crate::{
     Batch, Entry, Groups, HardState, Mode,
     fs::sim::{Call, EIO, Effect, Fault, When},
-    inspect::{self, DumpOptions, LiveEntries, LogItem, VerifyOptions},
+    inspect::{self, LiveEntries, VerifyOptions},
+    internal::{DumpOptions, LogItem},
     layout::segment_name,
 };
 
@@ -131,13 +132,14 @@ fn the_readers_make_a_few_passes_for_any_number_of_groups() {
         let (fs, _) = node(1, count, options);
         let all = passes(&[&fs], || assert_eq!(read_all(&fs, options, Some(&scratch())), 0));
         let diff = passes(&[&fs, &fs], || {
-            let report = inspect::diff_with_keys(&[&fs, &fs], Some(1), options.master_keys());
+            let report =
+                crate::internal::diff_with_keys(&[&fs, &fs], Some(1), options.master_keys());
             assert_eq!(report.unwrap().compared, ENTRIES / count);
         });
         assert!(all <= 3 && diff <= 2, "{count} groups: {all} and {diff} passes");
         if options.mode() != Mode::Encrypted {
             let rows = DumpOptions { group: Some(1), ..DumpOptions::default() };
-            let dump = || inspect::dump(&fs, &rows, &mut |_| ControlFlow::Continue(()));
+            let dump = || crate::internal::dump(&fs, &rows, &mut |_| ControlFlow::Continue(()));
             assert!(passes(&[&fs], || drop(dump().unwrap())) <= 2);
         }
     }

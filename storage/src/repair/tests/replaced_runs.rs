@@ -6,10 +6,7 @@ use super::{
     losses::{open, repair},
     *,
 };
-use crate::{
-    Batch, Entry, Groups,
-    inspect::{LiveEntries, LogItem},
-};
+use crate::{Batch, Entry, Groups, inspect::LiveEntries, internal::LogItem};
 
 const KEY: u64 = 7;
 const INDEX_END: Index = 5;

@@ -10,7 +10,7 @@ use std::{
 use hardlog_effort::payloads::Payloads;
 
 use crate::{
-    Entry, Error, Log, Options, Verdict,
+    Entry, Error, Log, Options,
     backup::backup,
     batch::marker_offset,
     fs::{
@@ -21,7 +21,7 @@ use crate::{
     },
     inspect::{VerifyOptions, verify},
     layout::{PoolFile, segment_name},
-    segment::header::SegmentHeader,
+    segment::{header::SegmentHeader, verdict::Verdict},
 };
 
 fn options() -> Options {
@@ -165,7 +165,7 @@ fn a_file_with_a_reader_is_not_overwritten() {
     for reader in [Reader::Absent, Reader::Payload, Reader::Iterator] {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(DiskFs::new(dir.path().join("log")));
-        let options = options().read_mode(crate::ReadMode::Mapped).recent_max(4096);
+        let options = options().read_mode(crate::options::ReadMode::Mapped).recent_max(4096);
         let mut log = Log::create_on(Arc::<DiskFs>::clone(&disk), options).unwrap();
         fill(&mut log);
         fill(&mut log);

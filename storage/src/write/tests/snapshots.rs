@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use super::*;
-use crate::{SnapshotMark, SnapshotOffer, StoreSize};
+use crate::{SnapshotMark, StoreSize, snapshot::SnapshotOffer};
 
 const MIB: u64 = 1 << 20;
 

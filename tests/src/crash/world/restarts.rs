@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hardlog::{Error, Log, RecoveryReport, Verdict, fs::sim::SimFs};
+use hardlog::{Error, Log, RecoveryReport, fs::sim::SimFs, internal::Verdict};
 
 use super::{StepResult, Violation, World, lock};
 use crate::{

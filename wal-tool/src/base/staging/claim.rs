@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::layout::{STAGING_DIR, STAGING_LOCK};
+use hardlog::internal::layout::{STAGING_DIR, STAGING_LOCK};
 
 use super::{LOST_AND_FOUND, parent, sync_dir};
 use crate::base::{

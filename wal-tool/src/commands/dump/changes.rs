@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use hardlog::inspect::{ChangeRow, DumpRow};
+use hardlog::internal::{ChangeRow, DumpRow};
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 

@@ -13,13 +13,14 @@ use std::{
 };
 
 use hardlog::{
-    Batch, EntryId, HardState, Log, MasterKey, Options, SnapshotMark,
-    backup::location::{UNFINISHED, is_unfinished},
-    error::Error,
-    fs::{Dir, Fs, disk::DiskFs},
+    Batch, EntryId, Error, HardState, Log, MasterKey, Options, SnapshotMark, SnapshotStore,
+    fs::{Dir, DiskFs, Fs},
     inspect::{self, Code, LiveEntries, LiveItem, Summary, VerifyOptions},
-    layout::snapshot_name,
-    snapshot::{SnapshotReader, SnapshotStore},
+    internal::{
+        layout::snapshot_name,
+        location::{UNFINISHED, is_unfinished},
+    },
+    snapshot::SnapshotReader,
 };
 use serde_json::json;
 

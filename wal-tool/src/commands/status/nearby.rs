@@ -7,7 +7,7 @@ use std::{
 
 use hardlog::{
     Error, MasterKey,
-    fs::disk::DiskFs,
+    fs::DiskFs,
     inspect::{self, VerifyOptions, VerifyReport},
 };
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use crc32fast::Hasher;
-use hardlog::SnapshotWriter;
+use hardlog::snapshot::SnapshotWriter;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -10,12 +10,13 @@ pub(crate) mod schema;
 use std::{io, path::Path};
 
 use hardlog::{
-    DataLoss, Mode, Verdict,
+    DataLoss, Mode,
     fs::LockState,
     inspect::{
         self, Contents, GroupSummary, Outcome, ReadFailure, SegmentReport, SnapshotReport, Summary,
         VerifyReport,
     },
+    internal::Verdict,
 };
 use serde::Serialize;
 use serde_json::{Value, json};

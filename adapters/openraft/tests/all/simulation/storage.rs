@@ -6,13 +6,14 @@ use std::{
 };
 
 use hardlog::{
-    Log, Options, SnapshotInfo,
+    Log, Options,
     backup::backup,
     fs::{
         Dir, DiskFs, Fs,
         sim::{Model, Rng, SimFs, is_power_off},
     },
-    layout::snapshot_name,
+    internal::layout::snapshot_name,
+    snapshot::SnapshotInfo,
 };
 use hardlog_openraft::{Codec, MessagePack, MigrationError};
 
@@ -163,7 +164,7 @@ impl Storage {
         self.disk = SimFs::new(seed);
         backup(&DiskFs::new(dir), &self.disk, &mut |_| {}).unwrap();
         // The log has moved, and lacks nothing.
-        self.disk.remove_file(hardlog::fs::Dir::Tmp, hardlog::layout::BACKUP_MARKER);
+        self.disk.remove_file(hardlog::fs::Dir::Tmp, hardlog::internal::layout::BACKUP_MARKER);
         true
     }
 

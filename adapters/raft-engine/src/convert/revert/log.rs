@@ -8,7 +8,7 @@ use std::{
 use hardlog::{
     Options,
     fs::{Dir, DiskFs, Fs},
-    layout::{Classified, classify},
+    internal::layout::{Classified, classify},
 };
 
 use super::held::HeldFs;

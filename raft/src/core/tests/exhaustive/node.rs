@@ -12,7 +12,6 @@ use bytes::Bytes;
 use hardlog::{Index, Term};
 
 use crate::{
-    VotingRestriction,
     config::{Config, Mutation},
     core::{
         Change, Core, Durable, Identity, PeerState, Rng, Role, RoleName, saves::Saves,
@@ -20,6 +19,7 @@ use crate::{
     },
     message::{Message, NodeId},
     restriction::Restriction,
+    status::VotingRestriction,
 };
 
 pub(super) const IDS: [NodeId; 3] = [1, 2, 3];

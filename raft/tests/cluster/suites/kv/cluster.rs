@@ -17,8 +17,8 @@ use std::{
 use bytes::Bytes;
 use hardlog_raft::{
     Config, ProposeError, StateMachine,
+    internal::sim::lab::{Compaction, Lab, Seed},
     sessions::{Limits, Request, SessionReply, Sessions},
-    sim::lab::{Compaction, Lab, Seed},
 };
 
 use super::store::{Command, Reply, Store};

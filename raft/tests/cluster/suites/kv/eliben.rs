@@ -1,7 +1,7 @@
 //! The system tests of eliben/raft, parts 4 and 5, in which clients search for the leader and retry
 //! after a timeout.
 
-use hardlog_raft::sim::lab::Seed;
+use hardlog_raft::internal::sim::lab::Seed;
 
 use super::{
     cluster::{KvCluster, Setup},

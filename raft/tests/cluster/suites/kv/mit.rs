@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 use hardlog_raft::{
     Config,
-    sim::lab::{Compaction, Seed},
+    internal::sim::lab::{Compaction, Seed},
 };
 
 use super::{

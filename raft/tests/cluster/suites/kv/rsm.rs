@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use hardlog_raft::{
     Command, Config, FrozenSnapshot, ProposeError, StateMachine,
-    sim::lab::{Compaction, Lab, Seed},
+    internal::sim::lab::{Compaction, Lab, Seed},
 };
 
 use crate::suites::{

@@ -17,7 +17,7 @@ use std::{
 
 use hardlog_raft::{
     NodeId,
-    sim::{artifacts, play::Disks},
+    internal::sim::{artifacts, play::Disks},
     trace::{Event, Header, Reader},
 };
 

@@ -40,7 +40,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog_raft::{Config, sim::lab::Compaction};
+use hardlog_raft::{Config, internal::sim::lab::Compaction};
 
 use self::processes::Processes;
 use super::{

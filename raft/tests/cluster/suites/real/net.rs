@@ -21,8 +21,9 @@ use std::{
 use hardlog::fs::sim::Rng;
 use hardlog_raft::{
     NodeId,
-    message::{Body, Message},
-    transport::{Bincode, Codec, PassingHello},
+    core::{Body, Message},
+    internal::PassingHello,
+    transport::{Bincode, Codec},
 };
 
 /// The length of a frame header: length, checksum and number.

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use hardlog::fs::sim::Rng;
 use hardlog_raft::{
     Config, NodeId,
-    sim::lab::Compaction,
+    internal::sim::lab::Compaction,
     trace::{EventKind, Header, Tracer},
 };
 use tempfile::TempDir;

@@ -24,8 +24,8 @@ use std::{
 use bytes::Bytes;
 use hardlog::Options;
 use hardlog_raft::{
-    Change, Command, Config, FrozenSnapshot, Handle, Member, Node, NodeConfig, NodeId, RoleName,
-    StateMachine,
+    Command, Config, FrozenSnapshot, Handle, Node, NodeConfig, NodeId, RoleName, StateMachine,
+    membership::{Change, Member},
     trace::{Header, Tracer},
 };
 

@@ -6,7 +6,7 @@ use hardlog_effort::payloads::Payloads;
 
 use super::{assert_entries, create, entry, plain};
 use crate::{
-    Batch, Entry, Error, GroupBatch, Groups, HardState, Log, Mode, ReadMode,
+    Batch, Entry, Error, GroupBatch, Groups, HardState, Log, Mode,
     batch::{BatchHeader, Format, HeaderParams, complete_header, crc, digest, packed::Blocks},
     fs::{
         Dir,
@@ -14,6 +14,7 @@ use crate::{
     },
     inspect::{self, Outcome, VerifyOptions},
     layout::segment_name,
+    options::ReadMode,
     segment::{
         file::SegmentFile,
         walk::{WalkChecks, WalkEvent},

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::*;
 use crate::{
     MasterKey, Mode,
-    inspect::{DumpOptions, DumpRow, dump},
+    internal::{DumpOptions, DumpRow, dump},
     layout::segment_name,
     repair::apply,
 };
@@ -120,7 +120,7 @@ fn a_snapshot_from_a_peer_is_encrypted_in_both_directories() {
 fn a_wrong_key_starts_no_repair_and_keeps_the_staged_entries() {
     let (fs, staging) = (written(&encrypted(&[1])), SimFs::new(2));
     flip(&fs, 20, 20);
-    examine_with(&fs, &staging, &encrypted(&[1])).unwrap().take(&[varied(20)]).unwrap();
+    examine_with(&fs, &staging, &encrypted(&[1])).unwrap().stage(&[varied(20)]).unwrap();
     for keys in [&[][..], &[2]] {
         assert!(matches!(examine_with(&fs, &staging, &encrypted(keys)), Err(Error::Key { .. })));
     }

@@ -119,7 +119,7 @@ fn open_files_of_another_process_do_not_fill_the_promised_space() {
 #[test]
 fn a_mapped_payload_stays_readable_after_its_segment_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let options = large_options().read_mode(crate::ReadMode::Mapped);
+    let options = large_options().read_mode(crate::options::ReadMode::Mapped);
     let mut log = Log::create(dir.path().join("log"), options).unwrap();
     fill_first_segment(&mut log);
     let oldest = log.wal().sealed_segments().remove(0);

@@ -1,0 +1,9 @@
+//! What only the other crates of this repository use. It can change in any release.
+
+pub use crate::transport::hello::PassingHello;
+
+/// The deterministic simulator.
+#[cfg(feature = "sim")]
+pub mod sim {
+    pub use crate::sim::*;
+}
