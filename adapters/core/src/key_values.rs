@@ -66,11 +66,21 @@ impl UnreadableEntries {
         self.last_by_crc.insert(crc, index);
     }
 
-    /// Whether one of them may have replaced `put`, the entry `index`, without changing the digest.
-    #[must_use]
-    pub fn may_replace(&self, index: u64, put: &[u8]) -> bool {
-        let is_later = |crc| self.last_by_crc.get(&crc).is_some_and(|last| *last > index);
-        is_later(None) || is_later(Some(crc32fast::hash(put)))
+    /// Whether a replay that has skipped these entries has the current values that `link` describes.
+    /// `visible` has the index and the record of each put that the head does not override, and `sum`
+    /// the sum of their digests.
+    pub fn is_current<'a>(
+        &self,
+        link: CompanionLink,
+        sum: u64,
+        mut visible: impl Iterator<Item = (u64, &'a [u8])>,
+    ) -> bool {
+        // A skipped entry with the same checksum would have replaced a put without changing the sum.
+        let may_be_replaced = |(index, put)| {
+            let is_later = |crc| self.last_by_crc.get(&crc).is_some_and(|last| *last > index);
+            is_later(None) || is_later(Some(crc32fast::hash(put)))
+        };
+        sum == link.digest && (self.last_by_crc.is_empty() || !visible.any(may_be_replaced))
     }
 }
 

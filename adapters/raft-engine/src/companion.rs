@@ -194,9 +194,10 @@ impl Companion {
             replayed = companion.replay(None, &mut read_error)?;
         }
         let Some(replay) = replayed else { return Ok(None) };
-        if visible_digest(replay.totals, &replay.map, head) != link.digest
-            || companion.may_hide_value(&replay, head)
-        {
+        let sum = visible_digest(replay.totals, &replay.map, head);
+        let visible = replay.map.values().filter(|put| !put.is_in(head));
+        let visible = visible.map(|put| (put.index, &put.encoded[..]));
+        if !companion.unreadable(&replay).is_current(link, sum, visible) {
             return read_error.map_or(Ok(None), |error| Err(Error::from_log(error)));
         }
         companion.last_skipped = replay.skipped.last().copied();
@@ -206,19 +207,15 @@ impl Companion {
         Ok(if replay.map.is_empty() { None } else { Some((companion, replay.map)) })
     }
 
-    /// Whether a skipped entry may be a newer value of a visible key, with the same digest.
-    fn may_hide_value(&self, replay: &Replay, head: &[Record<'_>]) -> bool {
-        if replay.skipped.is_empty() {
-            return false;
-        }
+    /// Describes the entries that `replay` has skipped.
+    fn unreadable(&self, replay: &Replay) -> UnreadableEntries {
         let faulty = self.log.faulty_entries().into_iter();
         let crcs: HashMap<_, _> = faulty.map(|it| (it.id.index, it.checksum)).collect();
         let mut unreadable = UnreadableEntries::default();
         for index in &replay.skipped {
             unreadable.push(*index, crcs.get(index).copied().flatten());
         }
-        let mut visible = replay.map.values().filter(|put| !put.is_in(head));
-        visible.any(|put| unreadable.may_replace(put.index, &put.encoded))
+        unreadable
     }
 
     /// Reads the other entries, and skips the unreadable ones. `read_error` gets an error that

@@ -173,19 +173,20 @@ fn combine(head: &[u8], companion: Option<Companion>) -> Option<Map> {
     for record in records.clone() {
         companion.puts.remove(record.key);
     }
+    let visible = || companion.puts.values().map(|(index, put)| (*index, &put[..]));
+    let sum = visible().map(|(_, put)| digest(put)).fold(0, u64::wrapping_add);
     let is_current = match header.companion {
-        Some(link) => has_companion && companion.digest() == Some(link.digest),
+        Some(link) => has_companion && companion.unreadable.is_current(link, sum, visible()),
         None => !has_companion,
     };
-    let older = companion.puts.into_iter().map(|(key, (_, value))| (key, value));
-    let newer = records.filter_map(|record| Some((record.key.to_vec(), record.value?.to_vec())));
-    is_current.then(|| older.chain(newer).collect())
+    let all = visible().filter_map(|(_, put)| Record::decode(put)).chain(records);
+    is_current.then(|| all.filter_map(|it| Some((it.key.to_vec(), it.value?.to_vec()))).collect())
 }
 
 /// The replay of a companion.
 #[derive(Default)]
 struct Companion {
-    /// The index and the value of each key's last readable put.
+    /// The index and the record of each key's last readable put.
     puts: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
     unreadable: UnreadableEntries,
 }
@@ -194,8 +195,8 @@ impl Companion {
     fn replay(&mut self, item: LogItem<'_>) -> ControlFlow<()> {
         match item {
             LogItem::Entry(id, payload) => match Record::decode(payload) {
-                Some(Record { key, value: Some(value) }) => {
-                    self.puts.insert(key.to_vec(), (id.index, value.to_vec()));
+                Some(Record { key, value: Some(_) }) => {
+                    self.puts.insert(key.to_vec(), (id.index, payload.to_vec()));
                 }
                 Some(Record { key, value: None }) => _ = self.puts.remove(key),
                 None => self.unreadable.push(id.index, None),
@@ -203,17 +204,6 @@ impl Companion {
             LogItem::Missing(_, last) => self.unreadable.push(last, None),
         }
         ControlFlow::Continue(())
-    }
-
-    /// Returns the digest of the puts, unless it could be that of newer ones too.
-    fn digest(&self) -> Option<u64> {
-        let mut encoded = Vec::new();
-        self.puts.iter().try_fold(0, |sum: u64, (key, (index, value))| {
-            encoded.clear();
-            Record { key, value: Some(value) }.encode(&mut encoded);
-            let is_certain = !self.unreadable.may_replace(*index, &encoded);
-            is_certain.then(|| sum.wrapping_add(digest(&encoded)))
-        })
     }
 }
 
