@@ -115,7 +115,9 @@ impl Log {
     /// `NotALog`, `Locked`, `NewerFormat`, `Key`, `Io`, `Full`. `Corrupt` if no segment header is
     /// readable, or if the log fails to open and peers cannot repair it.
     pub fn examine(dir: impl AsRef<Path>, options: Options) -> Result<Examined> {
-        let staging = DiskFs::new(dir.as_ref().join(PEER_REPAIR_DIR));
+        // It is created later, when the process may have another working directory.
+        let staging = dir.as_ref().join(PEER_REPAIR_DIR);
+        let staging = DiskFs::new(std::path::absolute(&staging).unwrap_or(staging));
         Self::examine_on(Arc::new(DiskFs::new(dir.as_ref())), Arc::new(staging), options)
     }
 
