@@ -151,7 +151,8 @@ fn with_backup_hint(error: RepairError, place: &Path) -> Failure {
         {
             Failure::Io(format!(
                 "cannot back up the log, which is unchanged: {error}; pass --backup a path that \
-                 this user can write to"
+                 this user can write to and that has room, and delete any incomplete backup in {}",
+                place.display()
             ))
         }
         _ => error.into(),
