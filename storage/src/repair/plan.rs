@@ -32,7 +32,6 @@ use self::{diagnosis::Diagnosis, log::LogPlanner};
 pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
     assess::{Assessment, entries::Fingerprints},
-    batch::Slot,
     envelope::Mode,
     error::{Error, GroupError, Result},
     fs::{Fs, Uncached},
@@ -542,17 +541,7 @@ impl Plan {
             match &work.write {
                 Some(SegmentSpec { header, logs, .. }) => {
                     for log in logs {
-                        let mut state = log.state.clone();
-                        if work.local.codec.mode() == Mode::Encrypted {
-                            // A slot that the plan sets is encrypted with a new nonce each time.
-                            for (&key, slot) in log.state.slots.iter() {
-                                state.set_slot(
-                                    key,
-                                    Slot { class: slot.class, value: Bytes::new().into() },
-                                );
-                            }
-                        }
-                        add(&Some((header.id, log.truncation(), &log.sources, &state)));
+                        add(&Some((header.id, log.truncation(), &log.sources, &log.state)));
                     }
                 }
                 None => add(&work.write),

@@ -71,35 +71,34 @@ fn corrupted(target: Target, is_raft: bool, then: fn(&mut Log)) -> SimFs {
     fs
 }
 
-/// Repairs the log, accepting any loss. Returns `vows_doubtful` and the value of the abstain slot.
-fn repaired(fs: &SimFs) -> (bool, Option<Vec<u8>>) {
+/// Repairs the log, accepting any loss. Returns whether it then records a lost vote.
+fn repaired(fs: &SimFs) -> bool {
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
     let planned = plan(fs, &RepairOptions::default()).unwrap();
     let accept = planned.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
     let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
     apply(&shared, &RepairOptions::default(), &how).unwrap();
     let (log, _) = Log::open_on(shared, options()).unwrap();
-    (planned.vows_doubtful, log.meta(8).map(|value| value.to_vec()))
+    assert_eq!(planned.vows_doubtful, log.data_loss() == Some(crate::DataLoss::Vote));
+    planned.vows_doubtful
 }
 
 #[test]
 fn a_vote_is_in_doubt_only_if_every_copy_of_it_is_lost() {
-    let never = Some(vec![2]);
     let nothing = |_: &mut Log| {};
     let commit = |log: &mut Log| assert!(log.save_commit(1).is_ok());
     let marker = |log: &mut Log| assert!(log.marker_now().unwrap());
     for (target, then, wanted) in [
-        (Target::Vote, nothing as fn(&mut Log), (false, None)),
-        (Target::Marker, nothing, (false, None)),
-        (Target::Both, nothing, (true, never.clone())),
+        (Target::Vote, nothing as fn(&mut Log), false),
+        (Target::Marker, nothing, false),
+        (Target::Both, nothing, true),
         // A later hard state repeats the vote, but not the `Class::Promise` slots.
-        (Target::Both, commit, (true, never)),
-        (Target::Both, marker, (false, None)),
+        (Target::Both, commit, true),
+        (Target::Both, marker, false),
     ] {
         assert_eq!(repaired(&corrupted(target, true, then)), wanted, "{target:?}");
     }
-    let others = repaired(&corrupted(Target::Both, false, nothing));
-    assert_eq!(others, (true, None), "only hardlog-raft logs get the abstain slot");
+    assert!(repaired(&corrupted(Target::Both, false, nothing)));
 }
 
 /// Entries `first..=30` with snapshots of 10 and 20. With `many`, another group has a snapshot

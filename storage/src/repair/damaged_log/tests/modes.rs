@@ -131,7 +131,7 @@ fn a_wrong_key_starts_no_repair_and_keeps_the_staged_entries() {
 }
 
 #[test]
-fn a_plan_that_records_a_lost_vote_in_an_encrypted_slot_has_a_stable_digest() {
+fn a_plan_that_records_a_lost_vote_in_an_encrypted_log_has_a_stable_digest() {
     let options = encrypted(&[1]);
     let disk = written(&options);
     let newest = segments(&disk).pop().unwrap();
@@ -143,5 +143,5 @@ fn a_plan_that_records_a_lost_vote_in_an_encrypted_slot_has_a_stable_digest() {
     let (digest, fs) = (Some(&*plan.digest), Arc::new(disk) as Arc<dyn Fs>);
     let how = ApplyOptions { digest, accept, options: options.clone(), ..ApplyOptions::default() };
     apply(&fs, &RepairOptions::default(), &how).unwrap();
-    assert_eq!(Log::open_on(fs, options).unwrap().0.meta(8).unwrap(), [2][..]);
+    assert_eq!(Log::open_on(fs, options).unwrap().0.data_loss(), Some(crate::DataLoss::Vote));
 }
