@@ -1,10 +1,7 @@
 //! What only the other crates of this repository use. It can change in any release.
 
 #[cfg(unix)]
-pub use std::fs::rename;
-
-#[cfg(unix)]
-pub use crate::fs::disk::owner::inherit_owner;
+pub use crate::fs::disk::{dirs::rename, owner::inherit_owner};
 #[cfg(windows)]
 pub use crate::fs::windows::rename;
 #[cfg(feature = "tools")]

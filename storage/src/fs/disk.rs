@@ -40,7 +40,7 @@ mod apple;
 mod bsd;
 mod descriptor;
 mod direct;
-mod dirs;
+pub(crate) mod dirs;
 mod file;
 pub(super) mod fork;
 #[cfg(target_os = "linux")]

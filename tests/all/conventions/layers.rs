@@ -48,8 +48,8 @@ const LAYERS: [&str; 30] = [
     "inspect",
     "backup",
     "repair",
-    "aliases",
     "fuzzing",
+    "internal",
 ];
 /// These two layers are independent: neither may use the other.
 const INDEPENDENT: [&str; 2] = ["stream", "group"];

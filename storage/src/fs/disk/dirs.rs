@@ -17,6 +17,8 @@
 //! - A handle through which entries were added is kept until the next sync, because a writeback
 //!   error is reported only to handles that were open at the time. `tmp/` is never synced.
 
+/// Renames a file or directory outside a log. Only Windows needs more than this call.
+pub use std::fs::rename;
 use std::{
     fs::File,
     io::{self, ErrorKind},
