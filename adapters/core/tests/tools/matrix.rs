@@ -322,7 +322,13 @@ fn check<C: Client>(intact: &SimFs, fault: &(Dir, String, Fault), peer: &SimFs, 
     let log = open::<C>(&disk).unwrap();
     assert_kept_or_named(&entries, &log, plan.as_ref());
     if let (Replica::None, kept @ 1..) = (kind, last_before::<C>(intact, fault)) {
-        assert!(log.next_log_index() > kept, "entry {kept} precedes the damage: {plan:?}");
+        // A lost trim may have released the first entries. The plan must then offer to repeat it.
+        let offered = plan.as_ref().and_then(|plan| plan.usable_from);
+        let repeats_trim = offered.is_some_and(|first| first <= original.first_log_index() + 1);
+        assert!(
+            log.next_log_index() > kept || repeats_trim,
+            "entry {kept} precedes the damage: {plan:?}"
+        );
     }
     let loss = log.data_loss();
     let has_all = kind == Replica::Backup || kind == Replica::Peer && C::GROUP.is_none();

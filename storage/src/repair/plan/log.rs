@@ -97,6 +97,11 @@ impl LogPlan {
         self.sources.last().map_or(self.write_from, |source| source.last + 1)
     }
 
+    /// Like `state.next`, without the entries that a lost batch may have replaced.
+    const fn certain_end(&self) -> Index {
+        if let Some(Step::Rewind(first, ..)) = self.rewind_step { first } else { self.state.next }
+    }
+
     /// Returns whether entries are missing between the marked snapshot and the log.
     pub(super) fn has_snapshot_gap(&self) -> bool {
         self.state.mark.is_some_and(|mark| leaves_gap(mark.id, self.state.first))
@@ -318,7 +323,10 @@ impl LogPlanner<'_> {
         let theirs = self.theirs.filter(|it| mark.id.term > 0 || !is_rejected(it.log));
         let planner = LogPlanner { theirs, ..*self };
         let mut plan = planner.plan_after_snapshot(self.ours.log.clone(), mark, |it| it.plan())?;
-        if installed.is_some() {
+        if installed.is_some_and(|it| it.id.term == 0) && untrimmed.state.next > plan.state.next {
+            // Nothing shows that the snapshot is of another history than the entries that are kept.
+            return Ok(untrimmed);
+        } else if installed.is_some() {
             // As in the lost batch, the installation commits the entries that it covers.
             plan = plan.with_new_mark(installed);
         }

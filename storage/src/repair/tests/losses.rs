@@ -100,8 +100,31 @@ fn the_id_that_openraft_had_committed_before_the_damage_confirms_its_entries() {
     commit(&mut log, 12, 2);
     log.close().unwrap();
     fs.flip_bit(Dir::Root, &file, offset + 20, 3);
-    repair(&fs, RepairOptions::default().for_group(None));
-    assert_eq!(open(&fs, None).last_log_index(), Some(8));
+    let plan = repair(&fs, RepairOptions::default().for_group(None)).plan;
+    assert!(plan.steps.contains(&Step::Rewind(9, 10, 0)), "{:?}", plan.steps);
+    assert_eq!(open(&fs, None).maybe_lost(), Some(9));
+}
+
+#[test]
+fn a_snapshot_whose_mark_is_lost_wins_over_the_entries_that_it_has_replaced() {
+    for later_count in [0, 3] {
+        let fs = SimFs::new(1);
+        let (_groups, mut log) = create(&fs, None);
+        append_ten(&mut log);
+        log.save_vote(2, 1).unwrap();
+        let id = crate::EntryId::new(7, 2);
+        let mark = log.snapshots().begin(id, b"").unwrap().commit().unwrap();
+        let (file, offset) = position(&log);
+        log.write(crate::Batch::new().reset(8, Some(id)).mark_snapshot(mark)).unwrap();
+        log.sync().unwrap();
+        log.append_commands(2, vec!["of a later leader"; later_count]).unwrap();
+        log.save_vote(3, 1).unwrap();
+        let fs = fs.kill_image();
+        fs.zero(Dir::Root, &file, offset..offset + 40);
+        repair(&fs, RepairOptions::default().for_group(None));
+        let log = open(&fs, None);
+        assert_eq!((log.prev_id(), log.next_log_index()), (Some(id), 8 + later_count as u64));
+    }
 }
 
 #[test]

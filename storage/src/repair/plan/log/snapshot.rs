@@ -102,7 +102,7 @@ impl LogPlanner<'_> {
         // A node that repairs from its peers gets a later snapshot from its leader.
         let files = self.intact_snapshots().filter(|_| self.peer_slots.is_none());
         let confirmed = files.filter(|&id| {
-            is_past_log(id.index, plan.state.next, plan.state.mark) && self.continues(id)
+            is_past_log(id.index, plan.certain_end(), plan.state.mark) && self.continues(id)
         });
         confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
     }
@@ -138,7 +138,9 @@ impl LogPlanner<'_> {
             let LogState { first, next, mark, maybe_lost, .. } = own.state;
             // A snapshot is certain, unlike the entries of a log that was cut back to the same end.
             let is_in_doubt = id.term == 0 && maybe_lost.is_some_and(|from| from < next);
-            let rebuilt_end = if own.lacks_base() { first } else { next - u64::from(is_in_doubt) };
+            let is_other = id.term > 0 && ours.ledger.entry_of(*id).is_none();
+            let end = if is_other { own.certain_end() } else { next - u64::from(is_in_doubt) };
+            let rebuilt_end = if own.lacks_base() { first } else { end };
             // The lost end may have replaced surviving entries with those of a later leader.
             let may_be_cut_off = self.is_cut_short() && id.term > ours.ledger.state.last_term();
             is_past_log(id.index, rebuilt_end, mark)

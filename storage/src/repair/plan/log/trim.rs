@@ -43,7 +43,10 @@ impl LogPlanner<'_> {
         if from <= first || from > next {
             return Err(not_in_log(from, first, next));
         }
+        // The cut-off end of the log may have trimmed the first entries, and released their segment.
+        let is_start_gone = self.is_truncated && ledger.first_unusable() == first && first < next;
         let needed = mark.filter(|it| leaves_gap(it.id, from) && !self.trims_without_snapshot());
+        let needed = needed.filter(|_| !is_start_gone || self.report.is_raft_node());
         if let Some(last) = needed.map(|mark| mark.id.index) {
             return Err(Refusal::Hopeless(format!(
                 "the newest snapshot ends with entry {last}: later entries are still needed"
