@@ -299,6 +299,11 @@ fn check_idempotent(fs: &SimFs, repair_options: &RepairOptions<'_>, options: &Op
 fn compare(sample: &SampleLog, planned: &Plan, found: &View) -> Check<(RepairOutcome, u64)> {
     let undamaged = sample.undamaged_view();
     let low = planned.unproven.unwrap_or(u64::MAX);
+    let is_rewound = |index| {
+        let has =
+            |it: &Step| matches!(*it, Step::Rewind(from, to, _) if from <= index && index <= to);
+        planned.steps.iter().any(has) && index > found.commit
+    };
     let mut named = 0;
     for (id, bytes) in &undamaged.entries {
         let lost = planned.loss.is_some_and(|loss| {
@@ -312,6 +317,7 @@ fn compare(sample: &SampleLog, planned: &Plan, found: &View) -> Check<(RepairOut
             (true, None) => {}
             (false, Some(there)) if there == *id && payload == Some(bytes) => {}
             (false, _) if id.index >= low => {}
+            (false, Some(_)) if is_rewound(id.index) => {}
             (lost, there) => return Err(format!("entry {}: {lost} {there:?}", id.index)),
         }
     }

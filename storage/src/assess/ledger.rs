@@ -119,7 +119,7 @@ impl Ledger {
     }
 
     /// Moves the start of the log up to `first`. The id of the entry before it is not known.
-    pub(super) fn raise_start_to(&mut self, first: Index) {
+    pub(crate) fn raise_start_to(&mut self, first: Index) {
         debug_assert!(self.state.first < first, "the log already starts at {}", self.state.first);
         self.trim(first);
         self.state.apply(&Change::Trim(first, None), None);

@@ -94,8 +94,8 @@ const RAFT_LAYERS: &[&str] = &[
     "applier",
     "node",
     "sessions",
-    "aliases",
     "sim",
+    "internal",
 ];
 
 /// The layers of wal-tool, lowest first.

@@ -1,18 +1,18 @@
 //! Follows the advice that wal-tool prints. It must end in a working node, or in a refusal whose
 //! reason the fault confirms.
 
-use std::{io::Read, sync::Arc};
+use std::{collections::BTreeMap, io::Read, sync::Arc};
 
 use hardlog::{
     DataLoss, Log,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{self, Advice, VerifyOptions, VerifyReport},
     internal::{OnlyCopyStep, acknowledge_losses},
-    repair::{ApplyOptions, RepairOptions, retry_reads},
+    repair::{ApplyOptions, RepairOptions, Step, retry_reads},
 };
 
 use super::{
-    history::{Key, Style, snapshot_contents},
+    history::{Key, snapshot_contents},
     procedures::{Checked, Procedure, Trial, ensure, is_sampled},
 };
 
@@ -57,12 +57,13 @@ fn with_replica(trial: &Trial<'_>) -> Checked {
 fn as_only_copy(trial: &Trial<'_>) -> Checked {
     let Some((fs, mut report)) = examine(trial)? else { return Ok(()) };
     let mut taken = Vec::new();
+    let mut rewound = BTreeMap::new();
     while let Some(step) = report.only_copy_step() {
         ensure!(!taken.contains(&step), "{step:?} is advised again after {taken:?}: {report}");
         taken.push(step);
         match step {
             OnlyCopyStep::Repair(key) => {
-                if !is_sampled(key) || !repair_in_place(trial, &fs, key)? {
+                if !is_sampled(key) || !repair_in_place(trial, &fs, key, &mut rewound)? {
                     return Ok(());
                 }
             }
@@ -83,7 +84,7 @@ fn as_only_copy(trial: &Trial<'_>) -> Checked {
             Err(hardlog::Error::Group { .. }) if trial.may_lose_votes() => {}
             log => {
                 let log = log?;
-                compare_contents(trial, key, &log)?;
+                compare_contents(trial, key, &log, rewound.get(&key).copied())?;
                 ensure_working(log)?;
             }
         }
@@ -92,7 +93,13 @@ fn as_only_copy(trial: &Trial<'_>) -> Checked {
 }
 
 /// Applies the plan for `key`. Returns false if it rightly refuses, or if `recover` takes its place.
-fn repair_in_place(trial: &Trial<'_>, fs: &SimFs, key: Key) -> Checked<bool> {
+/// `rewound` gets the first entry that the plan names as possibly replaced.
+fn repair_in_place(
+    trial: &Trial<'_>,
+    fs: &SimFs,
+    key: Key,
+    rewound: &mut BTreeMap<Key, u64>,
+) -> Checked<bool> {
     let disk = retry_reads(Arc::new(fs.clone()));
     let options = trial.options.clone();
     let request = RepairOptions::default().for_group(key).with_keys(trial.options.master_keys());
@@ -100,6 +107,11 @@ fn repair_in_place(trial: &Trial<'_>, fs: &SimFs, key: Key) -> Checked<bool> {
     let Some(why) = &plan.hopeless else {
         let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
         request.apply(&disk, &ApplyOptions { accept, options, ..ApplyOptions::default() })?;
+        for step in &plan.steps {
+            if let Step::Rewind(first, ..) = step {
+                rewound.insert(key, *first);
+            }
+        }
         return Ok(true);
     };
     // As long as a segment identifies the log, the newest snapshot can restore a state.
@@ -118,7 +130,7 @@ fn repair_in_place(trial: &Trial<'_>, fs: &SimFs, key: Key) -> Checked<bool> {
 }
 
 /// Checks that what is left is right, and that a cut costs nothing that a snapshot covers.
-fn compare_contents(trial: &Trial<'_>, key: Key, log: &Log) -> Checked {
+fn compare_contents(trial: &Trial<'_>, key: Key, log: &Log, rewound: Option<u64>) -> Checked {
     let model = &trial.history.models[&key];
     let next = log.next_log_index();
     let is_kept = next > model.snapshot_index || !trial.is_partly_cut();
@@ -131,9 +143,8 @@ fn compare_contents(trial: &Trial<'_>, key: Key, log: &Log) -> Checked {
         log.snapshots().open(mark.id)?.read_to_end(&mut contents)?;
         ensure!(contents == snapshot_contents(mark.id.index), "{key:?} has a wrong snapshot");
     }
-    // A log without terms is cut back to what it was before the damage.
-    let is_cut_back = trial.may_lose_votes() || model.style == Style::Termless;
     for index in log.first_log_index()..next {
+        let is_cut_back = trial.may_lose_votes() || rewound.is_some_and(|first| first <= index);
         let may_be_earlier = is_cut_back && index > log.hard_state().commit;
         let is_right = log.at(index).ok() == model.entry(key, index);
         ensure!(is_right || may_be_earlier, "{key:?} serves the replaced entry {index}");

@@ -126,7 +126,7 @@ fn truncated_with_slots(slots: &[(u64, &[u8])]) -> tempfile::TempDir {
 
 #[test]
 fn the_record_of_an_adapter_is_acknowledged_too() {
-    let home = truncated_with_slots(&[(u64::MAX, b"")]);
+    let home = truncated_with_slots(&[(u64::MAX, &[2])]);
     assert!(follow_advice(home.path()).contains("ADVICE  start the node\n"));
     let (log, _) = Log::open(home.path().join("n1"), logs::options()).expect("open the log");
     assert_eq!(log.data_loss(), Some(DataLoss::UnprovenTail));

@@ -291,7 +291,8 @@ fn repair_of_a_multi_group_directory_reports_the_corrupt_group() {
     let dir = home.path().join("n1");
     let refused = Groups::open(&dir, Options::default());
     assert!(matches!(refused, Err(Error::Corrupt(_))), "{refused:?}");
-    let plan = tool(home.path(), "repair n1");
+    assert!(text(&tool(home.path(), "repair n1").stdout).contains("LOST  1 group (7): "));
+    let plan = tool(home.path(), "repair n1 --group 8");
     let message = text(&plan.stdout);
     assert_eq!(code(&plan), 3, "{message}");
     assert!(message.contains("CORRUPT  1 group (7): "), "{message}");

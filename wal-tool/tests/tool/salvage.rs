@@ -201,7 +201,9 @@ fn one_plan_cuts_the_groups_of_a_directory_that_does_not_open() {
     }
     let disk = tree(&dir);
     drop((logs, groups));
-    disk.into_iter().for_each(|(path, bytes)| fs::write(path, bytes).expect("undo the close"));
+    for (path, bytes) in disk.into_iter().filter(|(path, _)| !path.is_dir()) {
+        fs::write(path, bytes).expect("undo the close");
+    }
     damage(&dir, &payload(10), Fault::ZeroedPage);
     assert!(Groups::open(&dir, options()).is_err());
     apply(home, "repair n1");

@@ -55,6 +55,11 @@ impl Ledger {
         state.record_loss(DataLoss::SyncedData);
     }
 
+    /// Returns whether the log starts with an entry 0 that may be lost together with its reset.
+    pub(crate) fn lacks_entry_zero(&self) -> bool {
+        self.may_lack_reset && self.range_at(0).is_some_and(|it| it.status == EntryStatus::Missing)
+    }
+
     /// Returns the slots at the first gap that makes entries suspect.
     pub(crate) fn slots_before_gap(&self) -> Option<&Slots> {
         self.suspects.iter().find_map(|suspect| suspect.slots.as_ref())

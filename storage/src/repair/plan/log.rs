@@ -240,6 +240,11 @@ impl LogPlanner<'_> {
             accept(&mut log.to_mut().ledger, &staged.log.ledger);
             staged_end = Some(staged.log.ledger.state.next);
         }
+        let start = self.theirs.map(|it| (it.log.ledger.state.first, it.log.ledger.state.prev));
+        if start == Some((1, None)) && log.ledger.lacks_entry_zero() {
+            // The replica shows that this log has never had an entry 0.
+            log.to_mut().ledger.raise_start_to(1);
+        }
         let rewind_step = self.rewind(&mut log);
         let Ledger { state, is_end_lost, .. } = &log.ledger;
         let committed_end = if *is_end_lost { 0 } else { state.first_uncommitted() };
