@@ -307,10 +307,6 @@ impl Driver {
         self.core.on_arriving(from);
     }
 
-    pub(crate) fn assume_arriving(&mut self, at: NodeId) {
-        self.core.assume_arriving(at);
-    }
-
     pub(crate) fn tick(&mut self, out: &mut Output) {
         self.core.tick();
         self.rollback_guard.tick();
@@ -531,7 +527,7 @@ impl Driver {
         for (from, chunk) in chunks {
             self.monitor.receives_snapshot(chunk.offer.id.index);
             self.yield_to_leader_snapshot(chunk.offer.id.index);
-            self.store_chunk(from, chunk, false, out);
+            self.store_chunk(from, chunk, out);
         }
     }
 

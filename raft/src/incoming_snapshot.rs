@@ -4,8 +4,6 @@
 //! different orders, and have the same CRC-32 if each record ends in its own. A mixture of them
 //! would match that CRC too. A transfer therefore starts over if the sender or the offer changes,
 //! which includes the [id of the file](SnapshotChunk::with_file_id).
-//!
-//! Earlier releases send no such id, so their first chunk always starts a new transfer.
 
 use hardlog::{
     EntryId, Error as LogError,
@@ -37,10 +35,7 @@ impl IncomingSnapshot {
     }
 
     pub(crate) fn is_continued_by(&self, from: NodeId, chunk: &SnapshotChunk) -> bool {
-        let is_first = chunk.offset == 0 && !chunk.data.is_empty();
-        let starts_over = !chunk.has_file_id() && is_first && self.offset() > 0;
-        let is_same = |open: &Transfer| open.sender == from && open.offer == chunk.offer;
-        self.0.as_ref().is_some_and(is_same) && !starts_over
+        self.0.as_ref().is_some_and(|open| open.sender == from && open.offer == chunk.offer)
     }
 
     /// Stores a chunk. Unless it continues the transfer, `begin` starts a new one. Returns the

@@ -147,14 +147,12 @@ impl SnapshotChunk {
         self
     }
 
-    /// False if an earlier release has sent the chunk.
-    pub(crate) fn has_file_id(&self) -> bool {
-        self.offer.meta.len() >= FILE_ID_PREFIX_LEN && self.offer.meta.starts_with(&FILE_ID_MAGIC)
-    }
-
     /// The snapshot's own metadata.
     pub(crate) fn meta(&self) -> Bytes {
-        self.offer.meta.slice(if self.has_file_id() { FILE_ID_PREFIX_LEN } else { 0 }..)
+        let meta = &self.offer.meta;
+        // A caller of `Core` builds its own chunks, which have no id.
+        let has_id = meta.len() >= FILE_ID_PREFIX_LEN && meta.starts_with(&FILE_ID_MAGIC);
+        meta.slice(if has_id { FILE_ID_PREFIX_LEN } else { 0 }..)
     }
 
     /// The offer from which the receiver creates its file.

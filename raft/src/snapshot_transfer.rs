@@ -75,8 +75,6 @@ pub(crate) struct SnapshotTransferWorker {
     chunk_bytes: u64,
     sending: BTreeMap<NodeId, SnapshotReader>,
     receiving: IncomingSnapshot,
-    /// Whether a repair fetched the last received chunk.
-    is_repair: bool,
     /// The last snapshot that was received completely, in case its sender offers it again.
     complete: Option<(SnapshotOffer, SnapshotMark)>,
 }
@@ -89,7 +87,6 @@ impl SnapshotTransferWorker {
             chunk_bytes,
             sending: BTreeMap::new(),
             receiving: IncomingSnapshot::default(),
-            is_repair: false,
             complete: None,
         }
     }
@@ -107,15 +104,7 @@ impl SnapshotTransferWorker {
             TransferTask::Offer { to, id } => self.offer(to, id),
             TransferTask::SendChunk { to, id, offset } => self.read_chunk(to, id, offset),
             TransferTask::Close { to } => drop(self.sending.remove(&to)),
-            TransferTask::Received { from, chunk, is_repair } => {
-                // A leader's transfer and its repair server can have different files open, and an
-                // earlier release does not name them.
-                let has_switched = std::mem::replace(&mut self.is_repair, is_repair) != is_repair;
-                if has_switched && !chunk.has_file_id() {
-                    self.receiving.abandon();
-                }
-                self.received(from, &chunk);
-            }
+            TransferTask::Received { from, chunk } => self.received(from, &chunk),
             TransferTask::Abandon => self.receiving.abandon(),
         }
     }
@@ -237,7 +226,7 @@ mod tests {
         let mut queue = VecDeque::new();
         for data in ["chunk", "", ""] {
             let chunk = SnapshotChunk { offer: offer.clone(), offset: 0, data: data.into() };
-            TransferTask::Received { from: 1, chunk, is_repair: false }.enqueue(&mut queue);
+            TransferTask::Received { from: 1, chunk }.enqueue(&mut queue);
         }
         assert_eq!(queue.len(), 2);
         assert!(matches!(&queue[0], TransferTask::Received { chunk, .. } if chunk.data == "chunk"));

@@ -27,7 +27,7 @@ pub(crate) enum TransferTask {
     /// Close the snapshot, because the transfer has finished or was abandoned.
     Close { to: NodeId },
     /// Store a chunk that the leader sent, or that a repair fetched.
-    Received { from: NodeId, chunk: SnapshotChunk, is_repair: bool },
+    Received { from: NodeId, chunk: SnapshotChunk },
     /// Delete the partial file of the snapshot that was being received, if there is one.
     Abandon,
 }

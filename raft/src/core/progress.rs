@@ -175,15 +175,6 @@ impl Peer {
         }
     }
 
-    /// Whether it has not acknowledged everything that was sent to it.
-    pub(super) fn awaits_reply(&self) -> bool {
-        match &self.progress {
-            Progress::Probe { waiting } => *waiting,
-            Progress::Replicate { inflight, .. } => !inflight.is_empty(),
-            Progress::Snapshot => true,
-        }
-    }
-
     /// The last entry of the oldest request in flight, unless that request repeats an earlier one.
     pub(super) fn first_attempt_end(&self) -> Option<Index> {
         let Progress::Replicate { inflight, .. } = &self.progress else { return None };

@@ -18,10 +18,9 @@
 //! it, and its full disk, slow disk or state machine keeps it from storing that data.
 //! Such a follower would delay any leader, and a successor that cannot commit an entry of its own
 //! term serves no reads. A report expires unless more data causes another, so it cannot excuse a
-//! leader that has stopped sending. Earlier releases send none.
+//! leader that has stopped sending.
 //!
-//! A follower also reports that a long message is arriving. Earlier releases do not, so one that
-//! answers heartbeats is assumed to be receiving whatever it has not acknowledged.
+//! A follower also reports that a long message is arriving.
 //!
 //! No node can tell which end of a link is slow, except by trying another leader. A transfer
 //! therefore has a time limit, which runs while a successor could be elected and would find all
@@ -187,14 +186,6 @@ impl<L: LogView> Core<L> {
             if self.configurations.newest().membership.is_voter(from) {
                 stall.arriving_index = stall.arriving_index.max(peer.first_attempt_end());
             }
-        }
-    }
-
-    /// Replaces the reports of a follower whose release sends none. Call it on each tick.
-    pub(crate) fn assume_arriving(&mut self, at: NodeId) {
-        let peer = self.followers().and_then(|peers| peers.get(&at));
-        if peer.is_some_and(|peer| self.responds(peer) && peer.awaits_reply()) {
-            self.on_arriving(at);
         }
     }
 

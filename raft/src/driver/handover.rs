@@ -9,9 +9,6 @@
 //! One back-off covers both causes. Each transfer doubles how long the node must be slow before its
 //! next offer. A leader may also be slow only because it leads, for example from serving reads, so
 //! it then replies to offers with no more than the rate that it had as leader.
-//!
-//! Earlier releases do not reply. They are tried in turn if the evidence needs no rate: the disk is
-//! slow, or the state machine has stalled.
 
 use std::collections::BTreeMap;
 
@@ -163,7 +160,7 @@ impl Driver {
         let mut voters = self.core.transfer_targets();
         voters.retain(|id| {
             let reply = offer.rates.get(id).copied().flatten();
-            let is_better = reply.map_or(own_rate.is_none(), |rate| rate > rate_min);
+            let is_better = reply.is_some_and(|rate| rate > rate_min);
             is_better && followers.get(id).is_some_and(|peer| peer.has_caught_up())
         });
         let turn = self.handover.backoff.transfer_count.checked_rem(voters.len())?;

@@ -326,7 +326,7 @@ impl Driver {
         }
         if let Some(fetch) = &mut state.fetch {
             (fetch.first_peer, fetch.id) = (None, Some(id));
-            self.store_chunk(from, chunk, true, out);
+            self.store_chunk(from, chunk, out);
         }
     }
 

@@ -124,16 +124,10 @@ pub(super) struct LastChunk {
 
 impl Driver {
     /// Passes a chunk to the worker.
-    pub(super) fn store_chunk(
-        &mut self,
-        from: NodeId,
-        chunk: SnapshotChunk,
-        is_repair: bool,
-        out: &mut Output,
-    ) {
+    pub(super) fn store_chunk(&mut self, from: NodeId, chunk: SnapshotChunk, out: &mut Output) {
         let (index, tick) = (chunk.offer.id.index, self.core.ticks());
         self.last_chunk = Some(LastChunk { index, tick, is_in_the_way: false });
-        out.transfer_tasks.push(TransferTask::Received { from, chunk, is_repair });
+        out.transfer_tasks.push(TransferTask::Received { from, chunk });
     }
 
     /// Deletes the partial file of a transfer that has stopped, once the log has the entries of its

@@ -96,8 +96,6 @@ pub(super) struct Peers {
     reached_at: BTreeMap<NodeId, SocketAddr>,
     /// The largest command that each peer's log can store.
     capacities: BTreeMap<NodeId, u64>,
-    /// The peers that have announced on their current connection that they report arriving data.
-    report_arrivals: BTreeSet<NodeId>,
     /// The most recent leader other than this node.
     previous_leader: Option<NodeId>,
     /// The members that are not responding to the leader, and when that was last updated.
@@ -131,7 +129,6 @@ impl Peers {
             unrecorded: BTreeMap::from([(config.id, last)]),
             reached_at: BTreeMap::new(),
             capacities: BTreeMap::new(),
-            report_arrivals: BTreeSet::new(),
             previous_leader: None,
             silent: None,
             ticks_since_broadcast: 0,
@@ -255,12 +252,12 @@ impl Runner {
             Notice::Capacity(bytes) => drop(peers.capacities.insert(from, bytes)),
             Notice::Reached(address) => {
                 peers.reached_at.insert(from, address);
-                // This starts each connection, and the peer may have been downgraded.
-                peers.report_arrivals.remove(&from);
+                // This starts each connection, and the peer may have restarted with other settings.
                 self.safeguards.announced.remove(&from);
             }
             Notice::Safeguards(own) => drop(self.safeguards.announced.insert(from, own)),
-            Notice::ReportsArrivals => drop(peers.report_arrivals.insert(from)),
+            // Only release 0.1.7 needs this notice.
+            Notice::ReportsArrivals => {}
             Notice::Silent(who) if self.driver.core().leader() == Some(from) => {
                 self.driver.on_silent_members(&who);
                 peers.silent = Some((who.into_iter().collect(), Instant::now()));
@@ -296,10 +293,6 @@ impl Runner {
             self.peers.previous_leader = core.leader().or(self.peers.previous_leader);
             return;
         }
-        let members = core.membership().members().keys().copied();
-        let earlier: Vec<_> =
-            members.filter(|id| !self.peers.report_arrivals.contains(id)).collect();
-        earlier.into_iter().for_each(|id| self.driver.assume_arriving(id));
         self.broadcast_silent();
         // One change at a time: the next is accepted only after this one has committed.
         if let Some((id, member)) = self.next_address_update() {

@@ -25,8 +25,6 @@ struct Node {
     log: Log,
     worker: SnapshotTransferWorker,
     server: RepairServer,
-    /// False for an earlier release.
-    sends_file_ids: bool,
 }
 
 impl Node {
@@ -46,7 +44,7 @@ impl Node {
         let inbox = Arc::new(Inbox::new(1 << 20));
         let worker = SnapshotTransferWorker::new(log.snapshots(), inbox, RECORD_LEN);
         let server = RepairServer::new(log.reader(), log.snapshots(), 0, RECORD_LEN);
-        Self { id, log, worker, server, sends_file_ids: true }
+        Self { id, log, worker, server }
     }
 
     /// Writes a snapshot in which each key is followed by its CRC-32.
@@ -93,11 +91,8 @@ impl Node {
 
     /// Sends one chunk. Returns the offset that `to` wants next, unless it has the whole snapshot.
     fn send(&mut self, to: &mut Self, offset: u64, is_repair: bool) -> Option<u64> {
-        let mut chunk = self.chunk(to.id, offset, is_repair);
-        if !self.sends_file_ids {
-            chunk.offer = chunk.offer_without_file_id();
-        }
-        match to.work(TransferTask::Received { from: self.id, chunk, is_repair }) {
+        let chunk = self.chunk(to.id, offset, is_repair);
+        match to.work(TransferTask::Received { from: self.id, chunk }) {
             Report::ChunkStored { offset, .. } => Some(offset),
             _ => None,
         }
@@ -115,12 +110,7 @@ impl Node {
 
 /// Returns a sender of "abc", and a receiver that has the first record.
 fn begin(is_repair: bool) -> [Node; 2] {
-    begin_with(is_repair, true)
-}
-
-fn begin_with(is_repair: bool, sends_file_ids: bool) -> [Node; 2] {
     let [mut sender, mut receiver] = [1, 2].map(Node::new);
-    sender.sends_file_ids = sends_file_ids;
     sender.write("abc");
     assert_eq!(sender.send(&mut receiver, 0, is_repair), Some(RECORD_LEN));
     [sender, receiver]
@@ -182,23 +172,19 @@ fn a_transfer_starts_over_if_the_new_file_has_the_same_crc() {
 /// After a refusal, a repair requests offset 0 while the worker still has the partial file.
 #[test]
 fn a_first_chunk_discards_the_partial_file() {
-    for sends_file_ids in [true, false] {
-        let [mut sender, mut receiver] = begin_with(true, sends_file_ids);
-        sender.close_files();
-        sender.write("cba");
-        assert_eq!(sender.finish(&mut receiver, 0, true), "cba");
-    }
+    let [mut sender, mut receiver] = begin(true);
+    sender.close_files();
+    sender.write("cba");
+    assert_eq!(sender.finish(&mut receiver, 0, true), "cba");
 }
 
 #[test]
 fn a_leaders_transfer_does_not_continue_a_repairs_download() {
-    for sends_file_ids in [true, false] {
-        let [mut sender, mut receiver] = begin_with(false, sends_file_ids);
-        sender.write("acb");
-        sender.send(&mut receiver, 0, true);
-        sender.send(&mut receiver, RECORD_LEN, true);
-        assert_eq!(sender.finish(&mut receiver, 2 * RECORD_LEN, false), "abc");
-    }
+    let [mut sender, mut receiver] = begin(false);
+    sender.write("acb");
+    sender.send(&mut receiver, 0, true);
+    sender.send(&mut receiver, RECORD_LEN, true);
+    assert_eq!(sender.finish(&mut receiver, 2 * RECORD_LEN, false), "abc");
 }
 
 #[test]

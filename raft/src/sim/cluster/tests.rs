@@ -16,7 +16,6 @@ use crate::{
 use crate::{
     membership::{Change, Member},
     sim::null_machine::NullStateMachine,
-    transport::VERSION,
 };
 
 #[test]
