@@ -30,7 +30,7 @@ fn append_and_sync(c: &mut Criterion) {
     for (count, len) in [(1, 128), (1, 1024), (1, 4096), (1, 65536), (64, PAYLOAD)] {
         let dir = scratch();
         let mut log = new_log(dir.path());
-        let payload = Rng(7).bytes(len);
+        let payload = Rng::new(7).bytes(len);
         group.throughput(Throughput::Bytes((count * len) as u64));
         group.bench_function(format!("{count} x {len} B"), |b| {
             b.iter(|| {
@@ -52,7 +52,7 @@ fn append_and_sync(c: &mut Criterion) {
 fn buffered(c: &mut Criterion) {
     let dir = scratch();
     let mut log = new_log(dir.path());
-    let payload = Rng(7).bytes(PAYLOAD);
+    let payload = Rng::new(7).bytes(PAYLOAD);
     let mut group = c.benchmark_group("append without sync");
     group.throughput(Throughput::Bytes(256 * PAYLOAD as u64));
     group.bench_function("256 x 256 B", |b| {
@@ -74,7 +74,7 @@ fn group_commit(c: &mut Criterion) {
         let dir = scratch();
         let log = Contender::create(&HARDLOG, dir.path(), &Options::new(), Some(TRIM_INTERVAL));
         let log = log.expect("the log should be created");
-        let payload = Rng(3).bytes(PAYLOAD);
+        let payload = Rng::new(3).bytes(PAYLOAD);
         group.bench_function(format!("{threads} threads"), |b| {
             b.iter_custom(|iterations| {
                 let span = Duration::from_millis(50);
@@ -134,7 +134,7 @@ fn reads(c: &mut Criterion) {
     let mut group = c.benchmark_group("read");
     let options = Options::new().read_mode(ReadMode::Positioned).scrub_rate(0);
     let (log, _) = Log::open(dir.path().join("log"), options).expect("the log should be readable");
-    let (reader, mut rng) = (log.reader(), Rng(5));
+    let (reader, mut rng) = (log.reader(), Rng::new(5));
     group.throughput(Throughput::Elements(1));
     group.bench_function("random at 256 B, by position", |b| {
         b.iter(|| {

@@ -8,23 +8,25 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{Entry, Groups, Log, Options, Result};
+use hardlog::{Entry, Groups, Log, Options, Result, internal};
 
 /// The payload size, in bytes, of the entries that [`fill`] writes.
 pub const PAYLOAD: usize = 256;
 
-/// A pseudorandom number generator (SplitMix64). The field is its state, initially the seed.
+/// Generates payloads from a seed.
 #[derive(Clone, Debug)]
-pub struct Rng(pub u64);
+pub struct Rng(internal::Rng);
 
 impl Rng {
+    /// The same seed gives the same data.
+    #[must_use]
+    pub const fn new(seed: u64) -> Self {
+        Self(internal::Rng::new(seed))
+    }
+
     /// Returns the next number.
-    pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+    pub const fn next_u64(&mut self) -> u64 {
+        self.0.next_u64()
     }
 
     /// Returns `len` incompressible bytes.
@@ -95,7 +97,7 @@ pub fn entries(first: u64, count: usize, payload: &Bytes) -> Vec<Entry> {
 /// Returns any error from the log.
 pub fn fill(dir: &Path, content: Content) -> Result<Log> {
     let mut log = Log::create(dir, Options::new())?;
-    let payload = Rng(1).bytes(PAYLOAD);
+    let payload = Rng::new(1).bytes(PAYLOAD);
     let mut next = 1;
     while next <= content.entries() {
         log.append(&entries(next, content.batch, &payload))?;

@@ -109,7 +109,7 @@ impl Schedule {
         contenders: usize,
         mut trial: impl FnMut(usize) -> Result<T>,
     ) -> Result<Rounds<T>> {
-        let mut rng = Rng(11);
+        let mut rng = Rng::new(11);
         let mut order: Vec<usize> = (0..contenders).collect();
         self.run_interleaved(|round| {
             if round % 2 == 0 {

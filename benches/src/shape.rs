@@ -51,7 +51,7 @@ impl Shape {
     /// Returns distinct, incompressible payloads for one batch.
     #[must_use]
     pub fn payloads(self) -> Vec<Bytes> {
-        Rng(7).payloads(self.count, self.len)
+        Rng::new(7).payloads(self.count, self.len)
     }
 }
 

@@ -24,9 +24,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::internal::slots;
+use hardlog::internal::{Rng, slots};
 
-use crate::{core::Rng, error::Error, membership::Membership, message::NodeId};
+use crate::{error::Error, membership::Membership, message::NodeId};
 
 /// The metadata slot that holds the counters.
 pub(crate) const SLOT: u64 = slots::NUMBERS_SLOT;
@@ -244,7 +244,7 @@ impl RollbackCounters {
             peers = state.rows.keys().copied().collect();
         }
         for peer in peers {
-            let step = u64::from(state.steps.between(1, STEP_MAX));
+            let step = 1 + state.steps.next_u64() % u64::from(STEP_MAX);
             let number = state.own(peer).saturating_add(step);
             state.raised.insert(peer, number);
             state.current.insert(peer);

@@ -28,6 +28,7 @@ pub use crate::{
         single_file::SingleSegmentFs,
         stats::{Count, Stats, stats, stats_of_group},
     },
+    rng::Rng,
     segment::verdict::{Row, Verdict},
     snapshot::continuity::{Base, LogStart, leaves_gap},
 };

@@ -257,6 +257,7 @@ pub mod options;
 mod read;
 #[cfg(feature = "tools")]
 pub mod repair;
+mod rng;
 mod segment;
 pub mod snapshot;
 mod space;

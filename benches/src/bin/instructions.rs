@@ -256,7 +256,7 @@ fn append_and_sync(dir: &Path, runs: u64) {
 }
 
 fn appends(log: &mut Log, count: usize, runs: u64, after: impl Fn(&Log)) {
-    let payload = Rng(1).bytes(PAYLOAD);
+    let payload = Rng::new(1).bytes(PAYLOAD);
     for _ in 0..runs {
         let batch = entries(log.next_log_index(), count, &payload);
         log.append(&batch).expect("benchmark I/O should succeed");
@@ -270,7 +270,7 @@ fn readys(dir: &Path, runs: u64) {
         .expect("the scratch directory should be writable");
     drop(groups.add_all(0..READYS).expect("benchmark I/O should succeed"));
     let writer = groups.writer();
-    let payload = Rng(1).bytes(PAYLOAD);
+    let payload = Rng::new(1).bytes(PAYLOAD);
     for index in 1..=runs {
         let mut batch = GroupBatch::new();
         for key in 0..READYS {
@@ -301,7 +301,7 @@ fn at(dir: &Path, runs: u64, mode: ReadMode) {
     }
     let reader = log.reader();
     // Warm up: the first read of an entry looks up and caches its location.
-    let mut rng = Rng(2);
+    let mut rng = Rng::new(2);
     (1..=READ).for_each(|index| read(&reader, index));
     for _ in 0..runs * READ {
         read(&reader, 1 + rng.next_u64() % READ);

@@ -159,7 +159,7 @@ pub fn random_reads(
     raw: &RawRead,
     last_index: u64,
 ) -> Result<Rounds<Trial>> {
-    let mut rng = Rng(5);
+    let mut rng = Rng::new(5);
     let mut round = |_| {
         let mut ours = Samples::default();
         let mut bare = Samples::default();

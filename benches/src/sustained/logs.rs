@@ -28,7 +28,11 @@ pub(super) struct Payloads {
 
 impl Payloads {
     pub(super) fn new(len: u16) -> Self {
-        Self { noise: Rng(1).bytes(POOL_LEN), json: Rng(2).json(POOL_LEN), len: len.into() }
+        Self {
+            noise: Rng::new(1).bytes(POOL_LEN),
+            json: Rng::new(2).json(POOL_LEN),
+            len: len.into(),
+        }
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "any bits of a random number will do")]
@@ -37,7 +41,7 @@ impl Payloads {
             Payload::Noise => &self.noise,
             Payload::Json => &self.json,
         };
-        let offset = Rng(group << 32 | index).next_u64() as usize % (POOL_LEN - self.len);
+        let offset = Rng::new(group << 32 | index).next_u64() as usize % (POOL_LEN - self.len);
         &pool[offset..offset + self.len]
     }
 }

@@ -98,7 +98,7 @@ impl Turn<'_> {
         let threads = threads as usize;
         let own_count = self.logs.group_count() / threads;
         // Each turn draws other groups, or the rarely written ones would be the same in every turn.
-        let mut rng = Rng(self.logs.next_seed());
+        let mut rng = Rng::new(self.logs.next_seed());
         let mut drawn = Vec::new();
         let mut readys = Vec::new();
         let mut samples = Samples::default();
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_batch_has_distinct_groups_and_half_of_the_draws_fall_on_a_quarter_of_them() {
-        let mut rng = Rng(1);
+        let mut rng = Rng::new(1);
         let mut drawn = Vec::new();
         draw(&mut rng, 8, 8, &mut drawn);
         assert_eq!(drawn, [0, 1, 2, 3, 4, 5, 6, 7]);

@@ -7,12 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog::internal::Rng;
 use hardlog_kv::{client::Connection, resp::Reply};
 
 use crate::{
     harness::{TIMEOUT, TestCluster, info, until, write_with_retry},
     monitor::{get, http_address, metric},
-    rng::Rng,
 };
 
 /// The latency limit for the normal client, whose requests usually take a few milliseconds.
@@ -145,7 +145,7 @@ fn garbage_from_many_connections_does_not_affect_other_clients() {
             if rng.below(4) == 0 && round % 2 == 0 {
                 garbage.push(u8::try_from(rng.below(256)).unwrap());
             } else {
-                garbage.extend(parts[usize::try_from(rng.below(12)).unwrap()]);
+                garbage.extend(parts[rng.below(12)]);
             }
         }
         let mut socket = connect(normal.address);

@@ -19,7 +19,6 @@ mod python;
 mod replaced;
 mod rescue;
 mod restore;
-mod rng;
 mod status;
 mod stored;
 mod syncs;

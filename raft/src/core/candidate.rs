@@ -43,7 +43,8 @@ impl<L: LogView> Core<L> {
         let Config { election_ticks_min: min, election_ticks_max: max, .. } = self.config;
         self.election_elapsed = 0;
         self.slow_disk.awaits_result = false;
-        self.election_timeout = self.rng.between(min, max);
+        let extra = self.rng.next_u64() % (u64::from(max - min) + 1);
+        self.election_timeout = min + u32::try_from(extra).expect("it is at most `max - min`");
     }
 
     /// The minimum election timeout, in ticks.

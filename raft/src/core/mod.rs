@@ -48,7 +48,6 @@ pub mod progress;
 mod reconfigure;
 mod refused;
 mod restriction;
-mod rng;
 mod saves;
 mod slow_disk;
 mod stall;
@@ -57,13 +56,12 @@ mod tests;
 mod trace_events;
 
 use bytes::Bytes;
-use hardlog::{EntryId, HardState, Index, Term};
+use hardlog::{EntryId, HardState, Index, Term, internal::Rng};
 
 pub(crate) use self::{
     apply_lag::ApplyLag,
     cluster_identity::{ClusterIdentity, IdentityEntry, IdentityState},
     peer_state::PeerState,
-    rng::Rng,
     slow_disk::SlowLeader,
 };
 use self::{

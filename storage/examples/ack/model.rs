@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hardlog::{Entry, EntryId, HardState, Log};
+use hardlog::{Entry, EntryId, HardState, Log, internal::Rng};
 
 /// The operation that a step performs.
 #[derive(Debug)]
@@ -137,10 +137,7 @@ impl Model {
     }
 }
 
-/// splitmix64's finalizer.
+/// Maps each value to a pseudorandom one.
 pub(super) fn mix(value: u64) -> u64 {
-    let mut z = value.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    z ^ (z >> 31)
+    Rng::new(value).next_u64()
 }

@@ -47,7 +47,6 @@ mod damage;
 mod fault;
 mod file;
 mod inode;
-mod rng;
 mod state;
 mod variants;
 
@@ -63,12 +62,12 @@ use std::{
 pub use self::{
     crash::{CorruptSector, CrashImages, Image, Model},
     fault::{Call, EDQUOT, EIO, EMFILE, ENOSPC, EROFS, Effect, Fault, Step, When, is_power_off},
-    rng::Rng,
 };
 use self::{file::SimFile, inode::Inode, state::State};
 use super::{
     Access, Dir, DirEntry, Errno, File, Fs, Kind, PAGE, check_name, holder::LOCK, lock_unpoisoned,
 };
+pub use crate::rng::Rng;
 
 /// The free space reported by a disk with unlimited capacity, in bytes.
 const UNBOUNDED: u64 = 1 << 40;

@@ -19,7 +19,8 @@ const ADAPTERS: [&str; 5] = [
 ];
 
 /// All layers, lowest first.
-const LAYERS: [&str; 30] = [
+const LAYERS: [&str; 31] = [
+    "rng",
     "cpu",
     "fs",
     "entry",

@@ -15,6 +15,9 @@
 
 pub mod payloads;
 mod releases;
+// The engine's own tests use this crate, so it cannot depend on the engine.
+#[path = "../../../storage/src/rng.rs"]
+pub mod rng;
 mod temp_dir;
 
 use std::{env, fmt::Debug, str::FromStr};

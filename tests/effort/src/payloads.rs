@@ -8,6 +8,8 @@
 
 use std::{io::Write, sync::Arc};
 
+use crate::rng::Rng;
+
 /// A segment with batches of every kind.
 const SAMPLE_SEGMENT: &[u8] =
     include_bytes!("../../fixtures/packed/all-kinds/data/00000000000000000002.wal");
@@ -91,8 +93,13 @@ impl Payloads {
     /// The application that `seed` selects. This is cheap.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let mut random = SplitMix(seed);
-        Self { seed, mix: random.pick(&MIXES), framing: random.pick(&FRAMINGS), segment: None }
+        let mut random = Rng::new(seed);
+        Self {
+            seed,
+            mix: pick(&mut random, &MIXES),
+            framing: pick(&mut random, &FRAMINGS),
+            segment: None,
+        }
     }
 
     /// Like [`Self::new`], but framed payloads of one length always have the same CRC-32. For tests
@@ -132,7 +139,7 @@ impl Payloads {
             0 => Vec::new(),
             1..=4 => {
                 // With a common start, the compressor stores one as a match of another.
-                let mut bytes = [&b"lease"[..], &random.next().to_le_bytes()].concat();
+                let mut bytes = [&b"lease"[..], &random.next_u64().to_le_bytes()].concat();
                 bytes.truncate(SHORT_LEN.min(len_max));
                 self.framing.apply(bytes)
             }
@@ -144,7 +151,7 @@ impl Payloads {
     #[must_use]
     pub fn of_len(&self, id: u64, len: usize) -> Vec<u8> {
         let mut random = self.random(id);
-        let content = random.pick(self.mix);
+        let content = pick(&mut random, self.mix);
         let bytes = self.content(content, &mut random, len);
         if content == Content::Zeros { bytes } else { self.framing.apply(bytes) }
     }
@@ -154,8 +161,8 @@ impl Payloads {
     #[must_use]
     pub fn distinct(&self, id: u64, len: usize) -> Vec<u8> {
         let mut random = self.random(id);
-        let stamp = random.next().to_le_bytes();
-        let mut bytes = self.content(random.pick(self.mix), &mut random, len);
+        let stamp = random.next_u64().to_le_bytes();
+        let mut bytes = self.content(pick(&mut random, self.mix), &mut random, len);
         // A framing may overwrite the first four bytes.
         let stamped = bytes.iter_mut().take(CRC_LEN + stamp.len());
         stamped.zip(stamp.iter().cycle()).for_each(|(byte, stamp)| *byte = *stamp);
@@ -168,19 +175,19 @@ impl Payloads {
         Self { mix: &[Content::Noise], ..self.clone() }.distinct(id, len)
     }
 
-    fn random(&self, id: u64) -> SplitMix {
-        SplitMix(SplitMix(self.seed).next() ^ SplitMix(!id).next())
+    fn random(&self, id: u64) -> Rng {
+        Rng::new(Rng::new(self.seed).next_u64() ^ Rng::new(!id).next_u64())
     }
 
-    fn content(&self, content: Content, random: &mut SplitMix, len: usize) -> Vec<u8> {
+    fn content(&self, content: Content, random: &mut Rng, len: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(len);
         match content {
             Content::Zeros => bytes.resize(len, 0),
-            Content::Identical => extend_with_json(&mut bytes, &mut SplitMix(self.seed), len),
+            Content::Identical => extend_with_json(&mut bytes, &mut Rng::new(self.seed), len),
             Content::Json => extend_with_json(&mut bytes, random, len),
             Content::Noise => extend_with_noise(&mut bytes, random, len),
             Content::PartlyNoise => {
-                let noise_len = random.pick(&[len / 2, len / 8 * 7]);
+                let noise_len = pick(random, &[len / 2, len / 8 * 7]);
                 extend_with_noise(&mut bytes, random, noise_len);
                 extend_with_json(&mut bytes, random, len);
             }
@@ -242,23 +249,23 @@ fn end_with_crc(record: &mut [u8], mask: u32) {
     }
 }
 
-fn extend_with_noise(bytes: &mut Vec<u8>, random: &mut SplitMix, len_min: usize) {
+fn extend_with_noise(bytes: &mut Vec<u8>, random: &mut Rng, len_min: usize) {
     while bytes.len() < len_min {
-        bytes.extend(random.next().to_le_bytes());
+        bytes.extend(random.next_u64().to_le_bytes());
     }
 }
 
-fn extend_with_json(bytes: &mut Vec<u8>, random: &mut SplitMix, len_min: usize) {
+fn extend_with_json(bytes: &mut Vec<u8>, random: &mut Rng, len_min: usize) {
     while bytes.len() < len_min {
         let id = random.below(1_000_000);
-        let state = random.pick(&["pending", "paid", "shipped"]);
+        let state = pick(random, &["pending", "paid", "shipped"]);
         write!(bytes, r#"{{"id":{id},"format":"plaintext","table":"orders","state":"{state}"}},"#)
             .expect("a vector accepts every write");
     }
 }
 
 /// Copies `segment` from a random place on, without most of its padding and unwritten space.
-fn extend_with_batches(bytes: &mut Vec<u8>, random: &mut SplitMix, len_min: usize, segment: &[u8]) {
+fn extend_with_batches(bytes: &mut Vec<u8>, random: &mut Rng, len_min: usize, segment: &[u8]) {
     const ZEROS: [u8; 128] = [0; 128];
     let start = random.below(segment.len()) / BATCH_ALIGNMENT * BATCH_ALIGNMENT;
     let pieces = segment[start..].chunks(ZEROS.len()).chain(segment.chunks(ZEROS.len()));
@@ -268,24 +275,8 @@ fn extend_with_batches(bytes: &mut Vec<u8>, random: &mut SplitMix, len_min: usiz
     }
 }
 
-/// The generator SplitMix64. The engine's own tests use this crate, so it cannot use the engine's.
-struct SplitMix(u64);
-
-impl SplitMix {
-    const fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let value = (self.0 ^ self.0 >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let value = (value ^ value >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
-        value ^ value >> 31
-    }
-
-    fn below(&mut self, limit: usize) -> usize {
-        usize::try_from(self.next() % limit as u64).expect("the remainder is below a usize")
-    }
-
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.below(choices.len())]
-    }
+fn pick<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
+    choices[random.below(choices.len())]
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use hardlog::{
     fs::{Dir, DiskFs, Fs},
     inspect::{self, Inventory, VerifyOptions},
     internal::{
-        self, DumpOptions, DumpRow,
+        self, DumpOptions, DumpRow, Rng,
         layout::{index_name, segment_name, snapshot_name},
     },
 };
@@ -126,26 +126,16 @@ fn failed(op: &'static str, path: &Path, source: io::Error) -> Error {
     Error::Io { op, path: path.to_path_buf(), source }
 }
 
-/// A deterministic pseudo-random number generator (splitmix64).
-struct SplitMix64(u64);
+fn below(random: &mut Rng, limit: u64) -> u64 {
+    random.next_u64() % limit.max(1)
+}
 
-impl SplitMix64 {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (z ^ (z >> 31)) % limit.max(1)
-    }
-
-    fn pick<T: Clone>(&mut self, all: &[T]) -> Option<T> {
-        let at = self.below(all.len() as u64);
-        all.get(usize::try_from(at).ok()?).cloned()
-    }
+fn pick<T: Clone>(random: &mut Rng, all: &[T]) -> Option<T> {
+    all.get(random.below(all.len().max(1))).cloned()
 }
 
 fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<InjectedDamage, Failure> {
-    let mut random = SplitMix64(args.seed);
+    let random = &mut Rng::new(args.seed);
     let no_target = || Failure::Usage("the log has no target for this kind of damage".to_owned());
     let segments: Vec<(String, u64)> =
         found.segments.iter().map(|(&id, &len)| (segment_name(id), len)).collect();
@@ -156,37 +146,37 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<InjectedDamag
         | DamageKind::Cut
         | DamageKind::Missing
         | DamageKind::Header => {
-            let (name, len) = random.pick(&segments).ok_or_else(no_target)?;
-            let at = random.below(len);
+            let (name, len) = pick(random, &segments).ok_or_else(no_target)?;
+            let at = below(random, len);
             let file = root.join(name);
             damage_segment(args.kind, file, at, len)
         }
         DamageKind::Index => {
             let names: Vec<String> = found.indexes.keys().map(|&id| index_name(id)).collect();
-            let file = root.join(random.pick(&names).ok_or_else(no_target)?);
+            let file = root.join(pick(random, &names).ok_or_else(no_target)?);
             let len = length(&file)?;
-            flip(file, random.below(len), "one bit of an index file is flipped")
+            flip(file, below(random, len), "one bit of an index file is flipped")
         }
         DamageKind::Snapshot => {
             let all = found.snapshots.keys();
             let names: Vec<String> = all.map(|&(index, term)| snapshot_name(index, term)).collect();
-            let name = random.pick(&names).ok_or_else(no_target)?;
+            let name = pick(random, &names).ok_or_else(no_target)?;
             let file = root.join(Dir::Snapshots.name()).join(name);
             let len = length(&file)?;
-            flip(file, random.below(len), "one bit of a snapshot is flipped")
+            flip(file, below(random, len), "one bit of a snapshot is flipped")
         }
-        DamageKind::Torn => tear(disk, &mut random)?.ok_or_else(no_target),
+        DamageKind::Torn => tear(disk, random)?.ok_or_else(no_target),
         DamageKind::Head => {
             let places = batches(disk)?;
-            let (segment, offset) = random.pick(&places).ok_or_else(no_target)?;
+            let (segment, offset) = pick(random, &places).ok_or_else(no_target)?;
             // Target the sequence number, which the header checksum always covers.
-            let at = offset + 16 + random.below(8);
+            let at = offset + 16 + below(random, 8);
             flip(root.join(segment_name(segment)), at, "one bit of the head of a batch is flipped")
         }
         DamageKind::Payload => {
             let places = payloads(disk)?;
-            let (segment, (offset, len)) = random.pick(&places).ok_or_else(no_target)?;
-            let at = offset + random.below(len);
+            let (segment, (offset, len)) = pick(random, &places).ok_or_else(no_target)?;
+            let at = offset + below(random, len);
             flip(root.join(segment_name(segment)), at, "one bit of a payload is flipped")
         }
     }
@@ -194,12 +184,12 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<InjectedDamag
 
 /// Writes bytes that are no batch after the valid data, unless the newest segment is full. To tear
 /// an existing batch would destroy synced data, which a power cut does not.
-fn tear(disk: &DiskFs, random: &mut SplitMix64) -> Result<Option<InjectedDamage>, Failure> {
+fn tear(disk: &DiskFs, random: &mut Rng) -> Result<Option<InjectedDamage>, Failure> {
     let mut report = inspect::verify(disk, VerifyOptions::new().quick(true), &mut |_| {})?;
     let Some(newest) = report.segments.pop().filter(|it| it.end < it.len) else { return Ok(None) };
     let offset = newest.end;
-    let len = (BLOCK + random.below(BLOCK)).min(newest.len - offset);
-    let bytes: Vec<u8> = (0..len).map(|_| random.below(256).to_le_bytes()[0] | 1).collect();
+    let len = (BLOCK + below(random, BLOCK)).min(newest.len - offset);
+    let bytes: Vec<u8> = (0..len).map(|_| below(random, 256).to_le_bytes()[0] | 1).collect();
     write(&newest.file, offset, &bytes)?;
     Ok(Some(InjectedDamage { file: newest.file, offset, len, what: "a write is torn" }))
 }

@@ -31,7 +31,7 @@ impl std::fmt::Display for Command {
 type Round = [f64; STEPS.len()];
 
 fn main() -> Result<()> {
-    let command = Command { value: Rng(1).bytes(COMMAND_LEN).to_vec() };
+    let command = Command { value: Rng::new(1).bytes(COMMAND_LEN).to_vec() };
     let entry = EntryOf::<C>::new_normal(log_id::<C>(1, 1, 1), command.clone());
     let mut message_pack = Vec::new();
     let mut bincode = Vec::new();

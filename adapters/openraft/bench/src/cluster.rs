@@ -115,7 +115,7 @@ async fn write(leader: &Raft<C, Counter>, load: Load, span: Duration) -> Result<
     let end = begin + span;
     let client = |seed: usize| {
         let leader = leader.clone();
-        let letters = Rng(seed as u64).bytes(COMMAND_LEN);
+        let letters = Rng::new(seed as u64).bytes(COMMAND_LEN);
         let command: String = letters.iter().map(|byte| char::from(b'a' + byte % 26)).collect();
         tokio::spawn(async move {
             let mut samples = Samples::default();

@@ -109,7 +109,7 @@ fn run(settings: &Settings<'_>) -> Result<()> {
     let dir = dirs[0];
     let raw_dir = tempfile::tempdir_in(dir)?;
     let mut raw = RawFile::prepared_until(raw_dir.path(), &|| false)?;
-    let payload = Rng(1).bytes(COMMAND_LEN);
+    let payload = Rng::new(1).bytes(COMMAND_LEN);
     for &clients in &settings.clients {
         let rounds = schedule.run(1 + stores.len(), |contender| {
             if contender == RAW {

@@ -44,7 +44,7 @@ fn create(contender: usize, dir: &Path) -> Result<Contender> {
 }
 
 fn batches(shape: Shape) -> Vec<Vec<Bytes>> {
-    let mut rng = Rng(5);
+    let mut rng = Rng::new(5);
     (0..BATCHES).map(|_| (0..shape.count).map(|_| rng.json(shape.len)).collect()).collect()
 }
 

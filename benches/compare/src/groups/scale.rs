@@ -188,7 +188,7 @@ impl History {
 
     /// Returns the group and the entry of a write.
     fn entry(self, number: u64) -> (u64, Entry) {
-        (number % self.groups, Entry::new(number / self.groups + 1, 1, Rng(number).bytes(LEN)))
+        (number % self.groups, Entry::new(number / self.groups + 1, 1, Rng::new(number).bytes(LEN)))
     }
 }
 
@@ -197,7 +197,7 @@ const fn hard_state(last_index: u64) -> HardState {
 }
 
 fn slot(key: u64) -> Bytes {
-    Rng(!key).bytes(SLOT_LEN)
+    Rng::new(!key).bytes(SLOT_LEN)
 }
 
 fn millis_since(started: Instant) -> f64 {

@@ -112,7 +112,7 @@ impl Sealed<'_> {
     fn trims(&self) -> Result<[Row; 2]> {
         let copy = self.dir.with_extension("copy");
         let last = self.fill.last_index();
-        let payloads = Rng(3).payloads(APPENDED, PAYLOAD);
+        let payloads = Rng::new(3).payloads(APPENDED, PAYLOAD);
         let mut prefix = Vec::new();
         let mut freed = Vec::new();
         let mut tail = Vec::new();

@@ -12,7 +12,6 @@ use std::{
 };
 
 use super::model::{History, Op, Operation, Outcome};
-use crate::rng::Rng;
 
 /// The number of clients.
 const WORKERS: usize = 6;
@@ -88,6 +87,7 @@ pub(super) mod exchange {
 }
 
 use exchange::Socket;
+use hardlog::internal::Rng;
 
 pub(super) struct Workers<'a> {
     addresses: &'a [SocketAddr],
@@ -142,7 +142,7 @@ impl<'a> Workers<'a> {
         let (mut history, mut last) = (History::default(), (String::new(), 0));
         while !self.stop.load(Ordering::Relaxed) {
             let count = self.count.fetch_add(1, Ordering::Relaxed);
-            let key = key(count / EPOCH, rng.below(KEYS));
+            let key = key(count / EPOCH, rng.next_u64() % KEYS);
             let op = choose(&mut rng, count + 1, (last.0 == key).then_some(last.1));
             let called = self.at();
             let outcome = self.attempt(&mut socket, &mut node, &key, op);
@@ -168,7 +168,7 @@ impl<'a> Workers<'a> {
                 }
             }
             // Pause briefly, so that a larger share of the operations overlaps with faults.
-            std::thread::sleep(Duration::from_micros(rng.below(3000)));
+            std::thread::sleep(Duration::from_micros(rng.next_u64() % 3000));
         }
         self.history.lock().unwrap().append(history);
     }

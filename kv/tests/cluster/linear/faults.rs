@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeMap, fmt, thread::sleep, time::Duration};
 
+use hardlog::internal::Rng;
 use hardlog_kv::local::proxy::{Proxy, Rule};
 
-use crate::{
-    harness::{TestCluster, info},
-    rng::Rng,
-};
+use crate::harness::{TestCluster, info};
 
 /// The kinds of fault.
 const KINDS: [&str; 12] = [
@@ -47,10 +45,10 @@ impl Faults {
         if self.remaining.is_empty() {
             self.remaining = KINDS.to_vec();
         }
-        let at = usize::try_from(self.rng.below(self.remaining.len() as u64)).unwrap();
+        let at = self.rng.below(self.remaining.len());
         let kind = self.remaining.swap_remove(at);
         *self.counts.entry(kind).or_default() += 1;
-        let any = 1 + self.rng.below(3);
+        let any = 1 + self.rng.next_u64() % 3;
         let node = if kind.starts_with("leader") { leader(cluster).unwrap_or(any) } else { any };
         let other = 1 + node % 3;
         match kind {
@@ -77,7 +75,7 @@ impl Faults {
                 proxy.set(other, node, Rule::Cut);
             }
             "slow links" => {
-                let pause = Duration::from_millis(5 + self.rng.below(40));
+                let pause = Duration::from_millis(5 + self.rng.next_u64() % 40);
                 (1..=3).for_each(|id| proxy.set_around(id, true, false, Rule::Slow(pause)));
             }
             _ => (1..=3).for_each(|id| proxy.set_around(id, true, false, Rule::Tear)),
@@ -86,12 +84,12 @@ impl Faults {
             self.last();
             proxy.heal();
         }
-        sleep(Duration::from_millis(100 + self.rng.below(400)));
+        sleep(Duration::from_millis(100 + self.rng.next_u64() % 400));
     }
 
     /// Sleeps for the duration of a fault, which may be shorter or longer than an election.
     fn last(&mut self) {
-        sleep(Duration::from_millis(200 + self.rng.below(1200)));
+        sleep(Duration::from_millis(200 + self.rng.next_u64() % 1200));
     }
 }
 

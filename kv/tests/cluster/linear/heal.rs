@@ -13,17 +13,14 @@ use hardlog::{
     fs::{Dir, DiskFs, Fs},
     inspect::{self, Code, Finding, Severity, VerifyOptions},
     internal::{
-        self, DumpOptions, DumpRow as Row,
+        self, DumpOptions, DumpRow as Row, Rng,
         layout::{segment_name, snapshot_name},
     },
 };
 use hardlog_kv::{client::Connection, resp::Reply};
 
 use super::{Workers, equal_states, option};
-use crate::{
-    harness::{StopAtEnd, TestCluster, info, until, write_with_retry},
-    rng::Rng,
-};
+use crate::harness::{StopAtEnd, TestCluster, info, until, write_with_retry};
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -64,7 +61,7 @@ fn damage(dir: &Path, kind: Kind, third: u64, rng: &mut Rng) -> String {
     .unwrap();
     let mut place = |len: usize| {
         let part = (len as u64 / 3).max(1);
-        usize::try_from((third * part + rng.below(part)).min(len as u64 - 1)).unwrap()
+        usize::try_from((third * part + rng.next_u64() % part).min(len as u64 - 1)).unwrap()
     };
     match kind {
         Kind::Payload => {

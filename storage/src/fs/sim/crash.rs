@@ -23,9 +23,8 @@ use std::{
 };
 
 use super::{
-    SimFs,
+    Rng, SimFs,
     inode::Inode,
-    rng::Rng,
     state::{DirChange, Ino, Names, State},
     variants::{Choice, Variants, combinations},
 };

@@ -20,10 +20,9 @@ use std::{
 };
 
 use super::{
-    Call, Fault, Step,
+    Call, Fault, Rng, Step,
     fault::{Counts, Effect, power_off},
     inode::Inode,
-    rng::Rng,
 };
 use crate::fs::{Dir, Errno, PAGE};
 

@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 
 use super::{
+    Rng,
     content::{Content, Sector, index},
     inode::Inode,
-    rng::Rng,
 };
 use crate::fs::SECTOR;
 

@@ -57,7 +57,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Fills a log with `mib` commits of 1 MiB.
 fn filled(subject: impl Subject + 'static, mib: u64) -> Result<Box<dyn Subject>> {
-    let payloads = Rng(1).payloads(16, 64 << 10);
+    let payloads = Rng::new(1).payloads(16, 64 << 10);
     for _ in 0..mib {
         subject.commit(&payloads)?;
     }
@@ -66,7 +66,7 @@ fn filled(subject: impl Subject + 'static, mib: u64) -> Result<Box<dyn Subject>>
 
 /// Writes a file of `mib` MiB and syncs it: after each step if `is_paced`, and otherwise once.
 fn write_file(path: &Path, mib: u64, is_paced: bool) -> Result<()> {
-    let (mut file, chunk) = (File::create_new(path)?, Rng(2).bytes(WRITE_STEP));
+    let (mut file, chunk) = (File::create_new(path)?, Rng::new(2).bytes(WRITE_STEP));
     for _ in 0..(mib << 20) / WRITE_STEP as u64 {
         file.write_all(&chunk)?;
         if is_paced {
@@ -126,7 +126,7 @@ impl Subject for Hardlog {
         let log = lock(&self.log);
         let (store, id) = (log.snapshots(), log.last_id().ok_or("the log has no entry")?);
         drop(log);
-        let (mut writer, chunk) = (store.begin(id, b"")?, Rng(2).bytes(1 << 20));
+        let (mut writer, chunk) = (store.begin(id, b"")?, Rng::new(2).bytes(1 << 20));
         for _ in 0..mib {
             writer.write_all(&chunk)?;
         }

@@ -1,4 +1,4 @@
-//! The only source of randomness for the simulated disk and the tests that use it.
+//! The seeded generator of the simulators, the tests, the benchmarks and the election timeouts.
 //!
 //! It is implemented here so that dependency upgrades cannot change what a seed reproduces.
 
