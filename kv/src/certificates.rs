@@ -9,6 +9,7 @@ mod validity;
 
 use std::{net::IpAddr, path::Path, time::Duration};
 
+use hardlog::internal::printable;
 use hardlog_raft::transport::{Tls, TlsError};
 use rustls::{
     CertificateError, RootCertStore,
@@ -95,7 +96,7 @@ impl Certificates {
             Purpose::Raft | Purpose::Client => ends.next().flatten(),
             Purpose::RaftAuthority | Purpose::ClientAuthority => ends.by_ref().flatten().max(),
         };
-        let file = file.display().to_string();
+        let file = printable(file);
         let malformed = || TlsError::Unusable(format!("{file} has a malformed certificate"));
         let expiry = |not_after, position| Expiry {
             purpose,
@@ -198,7 +199,7 @@ pub fn check_loaded_for_clients(
     address: Option<IpAddr>,
 ) -> Result<(), TlsError> {
     if let Some(warning) = client_warning(file, chain, address)? {
-        tracing::warn!("the client certificate {} {warning}", file.display());
+        tracing::warn!("the client certificate {} {warning}", printable(file));
     }
     Ok(())
 }
@@ -209,7 +210,7 @@ fn client_warning(
     address: Option<IpAddr>,
 ) -> Result<Option<String>, TlsError> {
     let unusable = |why: &str| {
-        TlsError::Unusable(format!("{} {why}, so clients would reject it", file.display()))
+        TlsError::Unusable(format!("{} {why}, so clients would reject it", printable(file)))
     };
     let now = now();
     let (leaf, others) = chain.split_first().ok_or_else(|| unusable("is empty"))?;

@@ -18,6 +18,7 @@ use std::{
 use hardlog::{
     fs::DiskFs,
     inspect::{self, VerifyOptions},
+    internal::printable,
 };
 
 use self::{
@@ -44,13 +45,13 @@ pub fn run(dir: Option<&Path>, options: NodeOptions, out: &mut dyn Write) -> io:
     let temporary = std::env::temp_dir().join(format!("hardlog-demo-{}", std::process::id()));
     let place = dir.map_or(temporary, Path::to_owned);
     if place.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(io::Error::other(format!("{} is not empty", place.display())));
+        return Err(io::Error::other(format!("{} is not empty", printable(&place))));
     }
     let cluster = LocalCluster::open(&place, 3, options)?;
     let (acknowledged, unknown) = (BTreeMap::new(), BTreeMap::new());
     let mut demo = Demo { out, begun: Instant::now(), cluster, acknowledged, unknown };
     demo.all().map_err(|error| {
-        io::Error::new(error.kind(), format!("{error}; see {}", place.display()))
+        io::Error::new(error.kind(), format!("{error}; see {}", printable(&place)))
     })?;
     if dir.is_none() {
         drop(demo);
@@ -120,7 +121,7 @@ impl Demo<'_> {
             "simulated a torn write: {} bytes of an incomplete batch at {:#x} of {}",
             torn.len,
             torn.offset,
-            torn.file.file_name().unwrap_or_default().display()
+            printable(torn.file.file_name().unwrap_or_default())
         ))?;
         self.print_step(&format!("node {new} was elected {took} ms later; writes continue"))?;
         std::thread::sleep(Duration::from_secs(1));

@@ -21,6 +21,7 @@ pub mod proxy;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ffi::{OsStr, OsString},
     fs::OpenOptions,
     io,
     net::{Ipv4Addr, SocketAddr},
@@ -29,6 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog::internal::printable;
 use tokio::net::TcpSocket;
 
 pub use self::ports::Moved;
@@ -119,7 +121,7 @@ impl LocalCluster {
         {
             let text = format!(
                 "{} holds a cluster of {} nodes, not {node_count}",
-                dir.display(),
+                printable(dir),
                 found.members.len()
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
@@ -231,34 +233,36 @@ impl LocalCluster {
 
     /// Returns the arguments for starting a node, for example manually.
     #[must_use]
-    pub fn serve_arguments(&self, id: u64) -> Vec<String> {
+    pub fn serve_arguments(&self, id: u64) -> Vec<OsString> {
+        let with_path =
+            |flag: &str, path: PathBuf| [flag.as_ref(), path.as_os_str()].join(OsStr::new(""));
         let dir = self.node_dir(id);
         let mut arguments = vec![
-            "serve".to_owned(),
-            format!("--id={id}"),
+            "serve".into(),
+            format!("--id={id}").into(),
             // Use an absolute path, so that the printed command works from any directory.
-            format!("--dir={}", std::path::absolute(&dir).unwrap_or(dir).display()),
-            format!("--cluster={:016x}", self.file.id),
+            with_path("--dir=", std::path::absolute(&dir).unwrap_or(dir)),
+            format!("--cluster={:016x}", self.file.id).into(),
         ];
         let front = |(id, member): (u64, Member)| {
             let raft_port = self.fronts.get(&id).copied().unwrap_or(member.raft_port);
             (id, Member { raft_port, ..member })
         };
         let peers = Members::new(self.file.members.iter().map(front));
-        arguments.extend(peers.map(|peers| format!("--peers={peers}")));
+        arguments.extend(peers.map(|peers| format!("--peers={peers}").into()));
         if let Some(member) = self.file.members.get(id).filter(|_| self.fronts.contains_key(&id)) {
-            arguments.push(format!("--raft-listen={}", member.raft()));
+            arguments.push(format!("--raft-listen={}", member.raft()).into());
         }
         if let Some(port) = self.listen_ports.get(&id) {
-            arguments.push(format!("--raft-listen={}:{port}", Ipv4Addr::LOCALHOST));
+            arguments.push(format!("--raft-listen={}:{port}", Ipv4Addr::LOCALHOST).into());
         }
         if let Some(http) = self.http_address(id) {
-            arguments.push(format!("--http={http}"));
+            arguments.push(format!("--http={http}").into());
         }
         if let Some(dir) = &self.traces {
-            arguments.push(format!("--trace={}", dir.join(format!("node-{id}.ndjson")).display()));
+            arguments.push(with_path("--trace=", dir.join(format!("node-{id}.ndjson"))));
         }
-        arguments.extend(self.options.arguments.iter().cloned());
+        arguments.extend(self.options.arguments.iter().map(OsString::from));
         arguments
     }
 
@@ -365,13 +369,13 @@ impl LocalCluster {
         assert!(!self.running.contains_key(&id), "node {id} is already running");
         let output = OpenOptions::new().create(true).append(true).open(self.node_output(id))?;
         let mut arguments = self.serve_arguments(id);
-        arguments.push("--stop-with-stdin".to_owned());
+        arguments.push("--stop-with-stdin".into());
         let is_joining = self.joining.contains(&id);
         if is_joining || !self.file.has_started {
-            arguments.push("--create".to_owned());
+            arguments.push("--create".into());
         }
         if is_joining {
-            arguments.push("--join".to_owned());
+            arguments.push("--join".into());
         }
         let mut command = Command::new(&self.options.program);
         if !self.inherits_access {
@@ -413,7 +417,7 @@ impl LocalCluster {
             };
             let output = self.node_output(id);
             let tail = last_lines(&output).unwrap_or_default();
-            return Err(io::Error::other(format!("{problem}; {}:\n{tail}", output.display())));
+            return Err(io::Error::other(format!("{problem}; {}:\n{tail}", printable(&output))));
         }
     }
 }

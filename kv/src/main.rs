@@ -24,6 +24,7 @@ use std::{
 };
 
 use clap::Parser;
+use hardlog::internal::{printable, shell_word};
 use hardlog_kv::{
     client::Client,
     demo,
@@ -38,7 +39,11 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
     file_limit::raise();
-    let done = match Arguments::parse().command {
+    let arguments = Arguments::try_parse().unwrap_or_else(|error| {
+        // The error quotes an argument, which a wildcard may have supplied.
+        Arguments::try_parse_from(std::env::args_os().map(printable)).err().unwrap_or(error).exit()
+    });
+    let done = match arguments.command {
         Command::Serve(args) => serve::run(*args).map(|()| ExitCode::SUCCESS),
         Command::Cluster(args) => cluster(&args).map(|()| ExitCode::SUCCESS),
         Command::Client(args) => client(&args),
@@ -48,7 +53,7 @@ fn main() -> ExitCode {
     };
     done.unwrap_or_else(|error| {
         // A failure to write to standard error cannot be reported.
-        let _ = writeln!(io::stderr(), "hardlog-kv: {}", with_causes(&*error));
+        let _ = writeln!(io::stderr(), "hardlog-kv: {}", printable_lines(with_causes(&*error)));
         ExitCode::FAILURE
     })
 }
@@ -67,16 +72,21 @@ fn with_causes(error: &dyn std::error::Error) -> String {
     text
 }
 
+/// Escapes what a terminal would obey, except for the ends of lines.
+fn printable_lines(text: impl std::fmt::Display) -> String {
+    text.to_string().split('\n').map(printable).collect::<Vec<_>>().join("\n")
+}
+
 /// Prints a line. A closed standard output is ignored, so that it does not abort the command.
 fn print_line(line: impl std::fmt::Display) {
     let mut out = io::stdout().lock();
-    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
+    let _ = writeln!(out, "{}", printable_lines(line)).and_then(|()| out.flush());
 }
 
 /// Prints a warning on standard error.
 fn warn(text: impl std::fmt::Display) {
     // A failure to write to standard error cannot be reported.
-    let _ = writeln!(io::stderr(), "hardlog-kv: warning: {text}");
+    let _ = writeln!(io::stderr(), "hardlog-kv: warning: {}", printable_lines(text));
 }
 
 /// Returns the options for nodes that run as child processes.
@@ -139,16 +149,16 @@ fn announce(cluster: &LocalCluster, args: &ClusterArgs) {
     }
     let program = shell::program();
     print_line(format!("  {program} client --connect {} SET greeting hello", list.join(",")));
-    print_line(format!("data in {}; Ctrl-C stops the nodes", args.dir.display()));
+    print_line(format!("data in {}; Ctrl-C stops the nodes", printable(&args.dir)));
 }
 
 /// Reports nodes that have exited and prints the command to restart each. Does not restart them.
 fn report_ended(cluster: &mut LocalCluster) -> io::Result<()> {
     for (id, status) in cluster.take_ended()? {
         let mut words = vec![shell::program()];
-        words.extend(cluster.serve_arguments(id).iter().map(|word| shell::quoted(word)));
+        words.extend(cluster.serve_arguments(id).iter().map(shell_word));
         let output = cluster.node_output(id);
-        print_line(format!("node {id} exited ({status}); its output is in {}", output.display()));
+        print_line(format!("node {id} exited ({status}); its output is in {}", printable(&output)));
         // Without the variables that it inherited, the node could start without its passwords.
         let variables = settings::environment::assignments(std::env::vars_os());
         if cfg!(unix) {

@@ -15,6 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog::internal::printable;
 use tracing::{
     Event, Level, Subscriber,
     field::{Field, Visit},
@@ -24,6 +25,8 @@ use tracing_subscriber::{
     filter::Targets,
     layer::{Context, SubscriberExt},
 };
+
+use crate::printable_lines;
 
 /// The capacity of the queue in lines. Further lines are dropped.
 const QUEUED_LINES_MAX: usize = 256;
@@ -60,7 +63,7 @@ impl Output {
 
     /// Prints a line on standard output.
     pub(crate) fn print(&self, text: impl fmt::Display) {
-        let _ = self.lines.try_send(Line::Stdout(with_prefix(self.id, &text.to_string())));
+        let _ = self.lines.try_send(Line::Stdout(with_prefix(self.id, &printable_lines(text))));
     }
 
     /// Waits up to one second for the queued lines to be written.
@@ -152,7 +155,7 @@ impl EventText {
             text.extend([": ", &self.error]);
         }
         // Keep each event on one line, even if it includes text from a peer.
-        text.replace(char::is_control, " ")
+        printable(text.replace('\n', " "))
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::{io, path::Path};
 
+use hardlog::internal::printable;
+
 /// Checks that this process may create files in or beside `path`.
 ///
 /// # Errors
@@ -19,7 +21,7 @@ pub(crate) fn check(path: &Path) -> io::Result<()> {
     let why = format!(
         "{} belongs to user {owner}, who could not use files that root creates; run the command as \
          that user, for example with sudo -u '#{owner}'",
-        path.display()
+        printable(path)
     );
     Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
 }

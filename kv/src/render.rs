@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use hardlog::internal::printable;
+
 use crate::resp::Reply;
 
 /// Formats a reply for a terminal: `"text"`, `(integer) 1`, `(nil)`, `(error) …`, numbered lists.
@@ -24,9 +26,11 @@ fn person(reply: &Reply, indent: usize, out: &mut String) {
     // Writing into a String cannot fail.
     let _ = match reply {
         Reply::Simple(text) | Reply::Scalar(text) => {
-            writeln!(out, "{}", String::from_utf8_lossy(text))
+            writeln!(out, "{}", printable(&*String::from_utf8_lossy(text)))
         }
-        Reply::Error(text) => writeln!(out, "(error) {}", String::from_utf8_lossy(text)),
+        Reply::Error(text) => {
+            writeln!(out, "(error) {}", printable(&*String::from_utf8_lossy(text)))
+        }
         Reply::Integer(value) => writeln!(out, "(integer) {value}"),
         Reply::Bulk(bytes) => writeln!(out, "\"{}\"", bytes.escape_ascii()),
         Reply::Null => writeln!(out, "(nil)"),
@@ -85,7 +89,7 @@ mod tests {
             (Reply::text("a\"\n\0"), "\"a\\\"\\n\\x00\"\n"),
             (Reply::Integer(-1), "(integer) -1\n"),
             (Reply::Null, "(nil)\n"),
-            (Reply::error("ERR x"), "(error) ERR x\n"),
+            (Reply::error("ERR \u{202e}x"), "(error) ERR \\u{202e}x\n"),
             (Reply::Array(vec![]), "(empty array)\n"),
             (Reply::Array(vec![Reply::text("a"), Reply::Null]), "1) \"a\"\n2) (nil)\n"),
             (

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use hardlog::internal::{shell_quote, shell_word};
 use hardlog_kv::members::{Host, Members};
 
 use crate::{
@@ -37,7 +38,7 @@ impl fmt::Display for Replace<'_> {
                  so it no longer participates in Raft{rest}."
             )?,
         }
-        let rescue = format!("{program} rescue --dir {}", shell::path(&self.settings.dir));
+        let rescue = format!("{program} rescue --dir {}", shell_quote(&self.settings.dir));
         if peers.len() == 1 && !self.serves_repairs {
             return write!(
                 f,
@@ -55,7 +56,7 @@ impl fmt::Display for Replace<'_> {
             "  {program} serve --id {new} --dir DIR --create --join --cluster {cluster:x}{} \\",
             self.shared_flags()
         )?;
-        writeln!(f, "      --peers {},{new}=NEW", shell::quoted(&hosts.to_string()))?;
+        writeln!(f, "      --peers {},{new}=NEW", shell_word(hosts.to_string()))?;
         writeln!(
             f,
             "Then add it to the cluster, and remove node {id} once RAFT PEERS shows node {new} as \
@@ -70,7 +71,7 @@ impl fmt::Display for Replace<'_> {
         let others: Vec<_> = others.map(|(_, host)| address(host)).collect();
         let client = format!(
             "{program} client --connect {}{}",
-            shell::quoted(&others.join(",")),
+            shell_word(others.join(",")),
             self.client_flags()
         );
         writeln!(f, "  {client} RAFT ADD {new} NEW")?;
@@ -95,7 +96,7 @@ impl Replace<'_> {
             words.push_str(&format!(" --segment {}", segment_bytes >> 20));
         }
         if let Some(files) = tls {
-            let authority = shell::path(&files.authority);
+            let authority = shell_quote(&files.authority);
             words.push_str(&format!(
                 " \\\n      --tls-authority {authority} --tls-certificate FILE --tls-key FILE"
             ));

@@ -6,6 +6,7 @@ use hardlog::{
     EntryId, Log, MasterKey, Options,
     fs::{DiskFs, Fs, LockState},
     inspect::{LiveEntries, Outcome},
+    internal::{printable, shell_quote},
     options::OnDamage,
 };
 use hardlog_raft::{
@@ -26,7 +27,7 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
     let damage = (report.outcome() == Outcome::Damaged).then(|| {
         format!(
             "The log is damaged, which may prevent the rescue. See: wal-tool verify {}",
-            shell::path(&args.dir)
+            shell_quote(&args.dir)
         )
     });
     let stored = StoredStatus::of(&report.summary).map_err(|error| match &damage {
@@ -52,7 +53,7 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
 fn examine(dir: &Path, keys: &[MasterKey]) -> Result<LiveEntries, Failure> {
     let fs = DiskFs::new(dir);
     if let LockState::Held(holder) = fs.lock_state() {
-        return Err(format!("{} is locked by {holder}: stop the node first", dir.display()).into());
+        return Err(format!("{} is locked by {holder}: stop the node first", printable(dir)).into());
     }
     let entries = LiveEntries::with_keys(&fs, None, keys).map_err(settings::encryption::explain)?;
     let report = entries.report();
@@ -71,7 +72,7 @@ fn check_snapshot(dir: &Path, entries: &LiveEntries, keys: &[MasterKey]) -> Resu
             "cannot rescue the node: its snapshot of entry {} is corrupt or missing, and no peer \
              would be left to repair it; run `wal-tool repair {} --from-replica COPY` first",
             entries.report().summary.mark.unwrap_or_default().id.index,
-            shell::path(dir)
+            shell_quote(dir)
         )
         .into()),
         Err(Error::Log(error)) => Err(settings::encryption::explain(error)),
@@ -104,7 +105,7 @@ fn apply(dir: &Path, keys: Vec<MasterKey>) -> Result<(), Failure> {
     let (mut log, _) = Log::open(dir, options).map_err(settings::encryption::explain)?;
     let covered = log.snapshot_mark().map(|mark| mark.id.index);
     if let Some(entry) = log.faulty_entries().iter().find(|entry| Some(entry.id.index) > covered) {
-        let (index, dir) = (entry.id.index, shell::path(dir));
+        let (index, dir) = (entry.id.index, shell_quote(dir));
         return Err(format!(
             "cannot rescue the node: entry {index} is corrupt, and no peer would be left to repair \
              it; run `wal-tool repair {dir}` first, with --from-replica if another copy exists"

@@ -12,7 +12,7 @@ use hardlog::{
     fs::Dir,
     internal::{
         layout::{Classified, classify},
-        location,
+        location, printable, shell_quote,
     },
 };
 use hardlog_raft::rescue::{Restore, RestoreError};
@@ -39,19 +39,19 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let restored = restore(args, &key_files);
     output.flush();
     let (restore, compression) =
-        restored.map_err(|why| format!("cannot restore {}: {why}", args.from.display()))?;
+        restored.map_err(|why| format!("cannot restore {}: {why}", printable(&args.from)))?;
     let source = match restore.source_mode() {
         Mode::Encrypted => "The backup is encrypted, and the key has authenticated its data.",
         _ => "The backup is plain: it is not encrypted, so no key has authenticated its data.",
     };
     let Restore { id, cluster, .. } = restore;
     let program = shell::program();
-    let dir = shell::path(&args.dir);
+    let dir = shell_quote(&args.dir);
     let (original, index) = (restore.source_cluster(), restore.index());
     let other = if id == 2 { 1 } else { 2 };
     let mut flags = String::new();
     if let Some(file) = &key_files.current {
-        flags = format!(" --encryption-key-file {}", shell::path(file));
+        flags = format!(" --encryption-key-file {}", shell_quote(file));
     }
     if compression {
         flags.push_str(" --compression");
@@ -72,7 +72,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
 
 /// Creates the new log. Also returns whether its entries are compressed.
 fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), Failure> {
-    let dir = args.dir.display();
+    let dir = printable(&args.dir);
     check_empty(&args.dir)?;
     // The key that reads an encrypted backup also encrypts the new log, so a restore never stores
     // decrypted data.
@@ -124,7 +124,7 @@ fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), 
 
 /// Fails unless `dir` is missing or empty.
 fn check_empty(dir: &Path) -> Result<(), String> {
-    let name = dir.display();
+    let name = printable(&dir);
     // Such a path looks missing, but can name any directory once its parents have been created.
     if missing_ancestors(dir).iter().any(|dir| dir.ends_with("..")) {
         return Err(format!("{name} has .. after a missing directory; give the path without .."));
@@ -194,7 +194,7 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
     if !log.exists() && !path.exists() {
         return Ok(Source { log: backup, is_damaged: false });
     }
-    let unreadable = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
+    let unreadable = |why: &dyn std::fmt::Display| format!("{}: {why}", printable(&path));
     let manifest = read_manifest(&path).map_err(|why| unreadable(&why))?;
     let malformed = || unreadable(&"not a backup manifest that this version can read");
     let files =
@@ -209,7 +209,7 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
             Ok(false) => "its length or checksum differs from the manifest".to_owned(),
             Err(error) => error.to_string(),
         };
-        return Err(format!("{}: {why}; use another backup", file.display()).into());
+        return Err(format!("{}: {why}; use another backup", printable(&file)).into());
     }
     Ok(Source { log, is_damaged: manifest["verdict"] == "damaged" })
 }

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use hardlog::internal::printable;
 use hardlog_kv::{
     access::Access,
     certificates::{Certificates, Purpose, check_loaded_for_clients},
@@ -39,7 +40,6 @@ use crate::{
     own_address,
     replace::Replace,
     settings::{self, NodeSettings},
-    shell,
     stop::StopSignals,
 };
 
@@ -204,11 +204,6 @@ fn with_next_step(error: hardlog_raft::Error, settings: &NodeSettings) -> Failur
         }
         hardlog_raft::Error::Log(error @ hardlog::Error::Key { .. }) => {
             settings::encryption::explain(error)
-        }
-        hardlog_raft::Error::OnlyVoter { ref dir, .. } => {
-            // Quote the path in the suggested command.
-            let command = format!("repair {}`", shell::path(dir));
-            error.to_string().replace(&format!("repair {}`", dir.display()), &command).into()
         }
         other => other.into(),
     }
@@ -383,8 +378,8 @@ fn tracer(settings: &NodeSettings, output: &Output) -> Result<Tracer, Failure> {
     let Some(path) = &settings.trace else { return Ok(Tracer::off()) };
     let nodes = settings.peers.iter().map(|(id, _)| id).collect();
     let (tracer, at) = Tracer::to_new_file(path, &Header::of_process("kv", nodes))
-        .map_err(|why| format!("trace: {}: {why}", path.display()))?;
-    output.print(format!("writing a trace to {}", at.display()));
+        .map_err(|why| format!("trace: {}: {why}", printable(path)))?;
+    output.print(format!("writing a trace to {}", printable(&at)));
     Ok(tracer)
 }
 

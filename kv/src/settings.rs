@@ -20,6 +20,7 @@ use std::{
 };
 
 use clap::{Args, CommandFactory, Parser};
+use hardlog::internal::printable;
 use hardlog_kv::{
     limits::{COMMAND_MAX, WRITES_KIB_MAX},
     members::{Hosts, Members},
@@ -230,7 +231,7 @@ pub(crate) fn from_sources(
     let (environment, named) = environment::read(environment)?;
     let config = config.or(named.as_deref());
     config.map_or(Ok(()), environment::check_file)?;
-    let place = config.map_or(String::new(), |path| path.display().to_string());
+    let place = config.map_or(String::new(), |path| printable(&path));
     let file = config.map_or(Ok(Settings::default()), file::read);
     let file = file.map_err(|why| format!("{place}: {why}"))?;
     let dirs = [

@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
 };
 
+use hardlog::internal::printable;
 use hardlog_raft::transport::{Tls, TlsError};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned,
@@ -159,8 +160,8 @@ impl Identity<'_> {
         match error {
             rustls::Error::InconsistentKeys(_) => TlsError::Unusable(format!(
                 "{} is not the key of the first certificate in {}",
-                self.key.display(),
-                self.certificate.display()
+                printable(self.key),
+                printable(self.certificate)
             )),
             rustls::Error::InvalidCertificate(_) => unusable(self.certificate, error),
             _ => unusable(self.key, error),
@@ -177,7 +178,7 @@ fn roots(path: &Path, certificates: &[CertificateDer<'_>]) -> Result<Arc<RootCer
 }
 
 fn unusable(path: &Path, error: &dyn fmt::Display) -> TlsError {
-    TlsError::Unusable(format!("{}: {error}", path.display()))
+    TlsError::Unusable(format!("{}: {error}", printable(path)))
 }
 
 /// Adds the likely cause to a client's handshake error.

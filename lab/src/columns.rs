@@ -21,7 +21,8 @@ use crate::{
     lines::Lines,
     pager::Output,
     paint::{self, By, Depth, When},
-    row::{Place, Role, Row, visible},
+    row::{Place, Role, Row},
+    visible,
 };
 
 /// The output width if neither `--width`, the terminal nor `COLUMNS` provides one.

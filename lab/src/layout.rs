@@ -10,7 +10,8 @@ use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::{
     paint::{self, Depth, Rgb},
-    row::{Place, Row, visible},
+    row::{Place, Row},
+    visible,
 };
 
 /// The minimum column width. If the columns do not fit, lines exceed the terminal width.

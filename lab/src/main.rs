@@ -28,6 +28,7 @@ mod timeline;
 use std::{io, path::Path, process::ExitCode};
 
 use clap::Parser;
+use hardlog::internal::printable;
 // Imported at the crate root so that modules can refer to them as `crate::clock` and so on.
 use raft_lab_timeline::{clock, format, lines, row};
 
@@ -90,8 +91,16 @@ fn unknown(file: &Path) -> Failure {
     ))
 }
 
+/// Makes `text` safe for a terminal. The logs that the viewers read separate words with tabs.
+fn visible(text: &str) -> String {
+    printable(text.replace('\t', " "))
+}
+
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = Arguments::try_parse().unwrap_or_else(|error| {
+        // The error quotes an argument, which a wildcard may have supplied.
+        Arguments::try_parse_from(std::env::args_os().map(printable)).err().unwrap_or(error).exit()
+    });
     let ended = match arguments.command {
         Command::Columns(args) => columns::run(&args),
         Command::Soak(args) => soak::run(&args),
@@ -107,6 +116,6 @@ fn main() -> ExitCode {
         Err(Failure::Unsuccessful(why)) => (1, why),
         Err(Failure::Invalid(why)) => (2, why),
     };
-    eprintln!("raft-lab: {}", row::visible(&why));
+    eprintln!("raft-lab: {}", visible(&why));
     ExitCode::from(code)
 }

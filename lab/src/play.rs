@@ -27,8 +27,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use hardlog::internal::printable;
+
 use self::interpreter::{Backend, Interpreter, Outcome};
-use crate::{Failure, lines::Lines, row::visible, timeline};
+use crate::{Failure, lines::Lines, timeline, visible};
 
 /// The arguments of `raft-lab play`.
 #[derive(Debug, clap::Args)]
@@ -160,7 +162,7 @@ impl Session {
             let args = timeline::Args::of(PathBuf::from("play"), path.clone());
             timeline::write(&args, Lines::of(trace)).map_err(Failure::message)?;
         }
-        Ok(format!("written: {}\n", path.display()))
+        Ok(format!("written: {}\n", printable(&path)))
     }
 
     /// Shuts the cluster down. Returns an error if any command failed.

@@ -88,7 +88,7 @@ pub enum Error {
         "the log {lost}, and names no other node that votes and could restore it; \
          `wal-tool repair {}` shows what was lost and how to continue without it; \
          if another voter has since been added, join under a new id with an empty directory",
-        dir.display()
+        hardlog::internal::shell_quote(dir)
     )]
     OnlyVoter {
         /// A description of the loss.

@@ -15,7 +15,10 @@ use std::{
     path::Path,
 };
 
-use hardlog::fs::{Dir, DiskFs, Fs};
+use hardlog::{
+    fs::{Dir, DiskFs, Fs},
+    internal::printable,
+};
 
 use crate::members::Members;
 
@@ -54,7 +57,7 @@ pub(super) fn load(dir: &Path) -> io::Result<Option<ClusterFile>> {
         Err(error) => return Err(error),
     };
     parse(&text).map(Some).ok_or_else(|| {
-        let text = format!("{} is not a valid cluster file", path.display());
+        let text = format!("{} is not a valid cluster file", printable(&path));
         io::Error::new(io::ErrorKind::InvalidData, text)
     })
 }

@@ -8,7 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::fs::{DiskFs, Fs, LockState};
+use hardlog::{
+    fs::{DiskFs, Fs, LockState},
+    internal::printable,
+};
 
 use super::POLL_PAUSE;
 
@@ -39,7 +42,7 @@ pub(super) fn take(dir: &Path) -> io::Result<Lock> {
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(io::Error::new(
             io::ErrorKind::ResourceBusy,
-            format!("{} is in use: a cluster is already running there", dir.display()),
+            format!("{} is in use: a cluster is already running there", printable(dir)),
         )),
         Ok(()) | Err(TryLockError::Error(_)) => Ok(Lock { file }),
     }
@@ -54,7 +57,8 @@ pub(super) fn await_free(node: &Path) -> io::Result<()> {
     while node.exists() {
         let LockState::Held(holder) = DiskFs::new(node).lock_state() else { break };
         if Instant::now() > deadline {
-            let text = format!("{} is in use by {holder}: stop that process first", node.display());
+            let text =
+                format!("{} is in use by {holder}: stop that process first", printable(node));
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
         }
         std::thread::sleep(POLL_PAUSE);

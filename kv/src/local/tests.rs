@@ -86,6 +86,17 @@ fn node_arguments_include_the_id_and_peers() {
     let cluster = LocalCluster::open(dir.path(), 2, options()).unwrap();
     let arguments = cluster.serve_arguments(2);
     assert_eq!(arguments[..2], ["serve", "--id=2"]);
-    assert!(arguments.contains(&format!("--peers={}", cluster.members())));
+    assert!(arguments.contains(&format!("--peers={}", cluster.members()).into()));
     assert_eq!(arguments.last().unwrap(), "--extra");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_directory_whose_name_is_not_utf_8_reaches_the_nodes() {
+    use std::os::unix::ffi::OsStrExt;
+
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join(OsStr::from_bytes(b"donn\xe9es"));
+    let cluster = LocalCluster::open(&dir, 1, options()).unwrap();
+    assert!(cluster.serve_arguments(1)[2].as_bytes().ends_with(b"/donn\xe9es/node-1"));
 }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use clap::Args;
+use hardlog::internal::printable;
 use hardlog_kv::{
     access::{Access, Password},
     tls::{Identity, ServerTls},
@@ -34,7 +35,7 @@ impl Secret {
                 file::text(path)
                     .and_then(|text| Password::new(&text).map_err(|why| why.to_string()))
                     .map_err(|why| {
-                        format!("cannot use the password file {}: {why}", path.display())
+                        format!("cannot use the password file {}: {why}", printable(&path))
                     })
             }
         }

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use hardlog::MasterKey;
+use hardlog::{MasterKey, internal::printable};
 
 use super::{environment, values};
 use crate::Failure;
@@ -51,7 +51,7 @@ fn read(file: &Path, dir: &Path) -> Result<MasterKey, Failure> {
     if let (Ok(real_file), Ok(real_dir)) = (file.canonicalize(), dir.canonicalize())
         && real_file.starts_with(real_dir)
     {
-        let (file, dir) = (file.display(), dir.display());
+        let (file, dir) = (printable(file), printable(dir));
         return Err(format!(
             "the key file {file} is inside the log directory {dir}, so every copy of the directory \
              would include the key; store the key elsewhere"

@@ -10,10 +10,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use hardlog::internal::shell_word;
 use hardlog_kv::access::Password;
 
 use super::{AccessSettings, KeyFiles, Secret, Settings, parse, values};
-use crate::shell;
 
 /// The prefix of all variable names.
 const PREFIX: &str = "HARDLOG_KV_";
@@ -118,13 +118,13 @@ pub(super) fn key_files(
 /// the variable, the node gets an empty password and refuses to start.
 pub(crate) fn assignments(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
     let assignment = |(variable, value): (OsString, OsString)| {
-        let (variable, value) = (variable.to_str()?, value.to_string_lossy());
+        let variable = variable.to_str()?;
         match variable.strip_prefix(PREFIX)? {
-            name if is_of_kubernetes(name, &value) => None,
+            name if is_of_kubernetes(name, &value.to_string_lossy()) => None,
             name if AccessSettings::default().secret(name).is_some() => {
                 Some(format!("{variable}=\"${variable}\""))
             }
-            _ => Some(format!("{variable}={}", shell::quoted(&value))),
+            _ => Some(format!("{variable}={}", shell_word(&value))),
         }
     };
     let mut assignments: Vec<_> = variables.filter_map(assignment).collect();

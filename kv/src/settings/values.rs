@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use hardlog::internal::printable;
 use hardlog_kv::members::{Hosts, MembersError};
 use tracing::Level;
 
@@ -143,7 +144,7 @@ pub(crate) fn directory(dir: &Path) -> Result<(), String> {
     let whole = std::env::current_dir().unwrap_or_default().join(dir).join("");
     Err(format!(
         "{why}. A log that was already created under this literal name opens as {}",
-        whole.display()
+        printable(&whole)
     ))
 }
 

@@ -78,9 +78,13 @@ fn start_joining_node(cluster: &TestCluster, dir: &Path) -> (ExtraNode, SocketAd
     let place = format!("127.0.0.1:{client_port}@{raft_port}");
     let address: SocketAddr = format!("127.0.0.1:{client_port}").parse().unwrap();
     let arguments = cluster.nodes.serve_arguments(1);
-    let number = arguments.iter().find(|argument| argument.starts_with("--cluster=")).unwrap();
+    let number = arguments
+        .iter()
+        .find(|argument| argument.as_encoded_bytes().starts_with(b"--cluster="))
+        .unwrap();
     let child = Command::new(PROGRAM)
-        .args(["serve", "--id=4", "--create", "--join", number])
+        .args(["serve", "--id=4", "--create", "--join"])
+        .arg(number)
         .arg(format!("--dir={}", dir.join("node-4").display()))
         .arg(format!("--peers={},4={place}", cluster.nodes.members()))
         .stdout(Stdio::null())
@@ -172,7 +176,8 @@ fn clients_find_a_node_that_moved_and_an_operator_can_move_one_by_hand() {
     // Only the moved node is configured with the new address.
     let was = format!("{}@{}", before.client(), before.raft_port);
     let arguments = cluster.nodes.serve_arguments(id);
-    let arguments = arguments.iter().map(|argument| argument.replace(&was, &place));
+    let arguments =
+        arguments.iter().map(|argument| argument.to_str().unwrap().replace(&was, &place));
     let child = Command::new(PROGRAM).args(arguments).stdout(Stdio::null()).spawn().unwrap();
     let moved = ExtraNode(child);
     until("the leader to learn the new address", || {

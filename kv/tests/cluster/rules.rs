@@ -78,6 +78,15 @@ fn a_dry_run_or_a_refusal_changes_nothing() {
 }
 
 #[test]
+fn the_name_of_a_directory_is_escaped() {
+    let root = stopped_node();
+    for command in ["rescue", "restore --from=b/log", "restore --from=b/log", "rescue"] {
+        let (_, text) = run(program(root.path(), command).arg("--dir=n\x1b[2J\u{202e}\nADVICE"));
+        assert!(!["\x1b", "\u{202e}", "\nADVICE"].iter().any(|raw| text.contains(raw)), "{text:?}");
+    }
+}
+
+#[test]
 fn a_restore_that_cannot_write_leaves_nothing() {
     let root = stopped_node();
     let script = "trap '' XFSZ; ulimit -f 1; exec \"$0\" restore --from=b/log --dir=new";

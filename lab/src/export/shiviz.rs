@@ -11,7 +11,10 @@ use std::{
 use serde_json::{Map, Value};
 
 use super::{Export, MESSAGES_MAX, number};
-use crate::row::{Place, Row, visible};
+use crate::{
+    row::{Place, Row},
+    visible,
+};
 
 /// A vector clock: the number of known events per host.
 type Clock = BTreeMap<Host, u64>;

@@ -26,6 +26,7 @@ use crate::{
     lines::Line,
     paint::{Depth, When},
     row::{Place, Row},
+    visible,
 };
 
 /// The interval between frames.
@@ -165,7 +166,7 @@ impl Screen {
     }
 
     fn print(&mut self, text: &str) {
-        self.output.extend(text.lines().map(|line| crate::row::visible(line).into_owned()));
+        self.output.extend(text.lines().map(visible));
         let extra = self.output.len().saturating_sub(OUTPUT_LINES_MAX);
         self.output.drain(..extra);
     }

@@ -9,6 +9,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use hardlog::internal::printable;
 use serde_json::Value;
 
 use crate::Failure;
@@ -70,7 +71,7 @@ pub(super) fn build(kind: Kind, package: Option<&Path>) -> Result<PathBuf, Failu
     let package = package.ok_or_else(|| Failure::Invalid(missing_checkout_error(kind)))?;
     let (cargo_args, name) = build_command(kind);
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    eprintln!("raft-lab: cargo {} in {}", cargo_args.join(" "), package.display());
+    eprintln!("raft-lab: cargo {} in {}", cargo_args.join(" "), printable(package));
     let mut command = Command::new(cargo);
     command.args(cargo_args).args(["--message-format", "json-render-diagnostics"]);
     let output = command.current_dir(package).stderr(Stdio::inherit()).output();

@@ -17,6 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog::internal::printable;
+
 use super::{
     End,
     artifacts::Scratch,
@@ -198,7 +200,7 @@ impl Pool<'_> {
         shared.journal.add(&run)?;
         if let (Some(kept), Some(why)) = (kept, &run.failed) {
             let name = self.target.name(test);
-            let kept = kept.display();
+            let kept = printable(&kept);
             let message = format!(
                 "FAILED {name}, seed {seed}, after {seconds:.2} s: {why}\n  replay: {replay}\n  \
                  kept: {kept}"

@@ -15,7 +15,7 @@ use super::{
     tally::{Tally, TestStats},
     text::seconds,
 };
-use crate::row::visible;
+use crate::visible;
 
 /// The interval between redraws on a terminal.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
@@ -134,7 +134,7 @@ fn row(stats: &TestStats, width: usize) -> String {
     // Truncate from the front, because the end of a test name is the distinctive part.
     let skip = name.chars().count().saturating_sub(width);
     let name: String = match skip {
-        0 => name.into_owned(),
+        0 => name,
         skip => std::iter::once('…').chain(name.chars().skip(skip + 1)).collect(),
     };
     let pad = " ".repeat(width.saturating_sub(name.width()));

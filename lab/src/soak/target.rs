@@ -8,12 +8,13 @@ use std::{
     process::Command,
 };
 
+use hardlog::internal::shell_word;
 use serde_json::{Value, json};
 
 use super::{
     Args,
     build::{Kind, build, package},
-    text::{file_name, quoted},
+    text::file_name,
 };
 use crate::Failure;
 
@@ -200,7 +201,7 @@ impl Target {
             Kind::Real => {
                 let only = match name {
                     ALL => String::new(),
-                    name => format!("HARDLOG_SUITES_ONLY={} ", quoted(name)),
+                    name => format!("HARDLOG_SUITES_ONLY={} ", shell_word(name)),
                 };
                 format!(
                     "HARDLOG_SUITES_SEED={seed} {only}cargo test -p hardlog-raft --test cluster -- \
@@ -212,8 +213,8 @@ impl Target {
             }
             Kind::Command => {
                 let argv = self.program.iter().map(|word| self.substitute(word, test, seed, "out"));
-                let argv: Vec<String> = argv.map(|word| quoted(&word)).collect();
-                let test = quoted(name);
+                let argv: Vec<String> = argv.map(shell_word).collect();
+                let test = shell_word(name);
                 let vars = format!("RAFT_LAB_SEED={seed} RAFT_LAB_TEST={test} RAFT_LAB_OUT=out");
                 format!("{vars} {}", argv.join(" "))
             }

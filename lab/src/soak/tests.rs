@@ -9,7 +9,7 @@ use super::{
     report::{self, escaped},
     tally::{Run, Tally, TestStats},
     target::Target,
-    text::{duration, file_name, quoted, seconds, seeds},
+    text::{duration, file_name, seconds, seeds},
 };
 use crate::{
     Failure,
@@ -48,12 +48,7 @@ fn seeds_and_durations_are_parsed_and_formatted() {
 }
 
 #[test]
-fn words_are_quoted_for_a_shell_and_for_a_path() {
-    assert_eq!(quoted("--exact"), "--exact");
-    assert_eq!(quoted("a b"), "'a b'");
-    assert_eq!(quoted("it's"), r"'it'\''s'");
-    assert_eq!(quoted(""), "''");
-    assert_eq!(quoted("$(x)"), "'$(x)'");
+fn a_test_name_becomes_one_component_of_a_path() {
     assert_eq!(file_name("suites::mit_2a::test_x"), "suites-mit_2a-test_x");
     assert_eq!(file_name("../../etc"), "..-..-etc");
     assert_eq!(file_name(".."), "test");

@@ -1,4 +1,4 @@
-//! Parses and formats seeds, durations, shell arguments and file names.
+//! Parses and formats seeds, durations and file names.
 
 use std::{ops::Range, time::Duration};
 
@@ -34,15 +34,6 @@ pub(super) fn seconds(seconds: f64) -> String {
             format!("{:.0} min {:02.0} s", (whole / 60.0).floor(), whole % 60.0)
         }
         s => format!("{:.1} h", s / 3600.0),
-    }
-}
-
-/// Quotes an argument for a POSIX shell, if necessary.
-pub(super) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,+@%".contains(c);
-    match !word.is_empty() && word.chars().all(plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 

@@ -140,38 +140,9 @@ impl Row {
     }
 }
 
-/// Escapes control and formatting characters, so that `text` is safe to print to a terminal.
-pub fn visible(text: &str) -> Cow<'_, str> {
-    let harmless = |c: char| !c.is_control() && !is_format(c);
-    if text.chars().all(harmless) {
-        return Cow::Borrowed(text);
-    }
-    let mut clean = String::with_capacity(text.len() + 8);
-    for c in text.chars() {
-        match c {
-            '\t' => clean.push(' '),
-            c if harmless(c) => clean.push(c),
-            c => clean.extend(c.escape_default()),
-        }
-    }
-    Cow::Owned(clean)
-}
-
-/// Returns whether `c` is an invisible character that affects layout, such as a bidirectional mark.
-fn is_format(c: char) -> bool {
-    matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn terminal_control_characters_are_escaped() {
-        assert_eq!(visible("plain → 2"), "plain → 2");
-        assert_eq!(visible("a\x1b[2Jb\tc"), "a\\u{1b}[2Jb c");
-        assert_eq!(visible("\u{202e}x"), "\\u{202e}x");
-    }
 
     #[test]
     fn an_index_is_found_in_its_range_or_as_a_word() {

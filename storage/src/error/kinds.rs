@@ -5,7 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Damage, Evidence, GroupError, HardStateError, InvalidBatch, KeyError, Reason};
+use super::{
+    Damage, Evidence, GroupError, HardStateError, InvalidBatch, KeyError, Reason, shell::printable,
+};
 use crate::entry::{EntryId, Index};
 
 /// The result type of this crate.
@@ -68,7 +70,7 @@ pub enum Error {
         next: Index,
     },
     /// The directory is already open, in this process or in another one.
-    #[error("{} is locked{}", path.display(), holder.as_ref().map(|h| format!(" by {h}")).unwrap_or_default())]
+    #[error("{} is locked{}", printable(path), holder.as_ref().map(|h| format!(" by {h}")).unwrap_or_default())]
     Locked {
         /// The log's directory.
         path: PathBuf,
@@ -97,7 +99,7 @@ pub enum Error {
     #[error(
         "cannot wait for ticket {sequence}: the log in {} did not issue it since it was opened; use \
          the syncer of the log that returned the ticket",
-        path.display()
+        printable(path)
     )]
     UnknownTicket {
         /// The directory of the log that was asked to wait.
@@ -106,7 +108,7 @@ pub enum Error {
         sequence: u64,
     },
     /// The directory already contains a log, or the remains of one.
-    #[error("{} already holds a log ({})", path.display(), found.escape_debug())]
+    #[error("{} already holds a log ({})", printable(path), found.escape_debug())]
     Exists {
         /// The directory.
         path: PathBuf,
@@ -117,7 +119,7 @@ pub enum Error {
     #[error(
         "cannot create a log in {}: it holds files of {store} ({}); migrate that data first, or \
          use another directory",
-        path.display(), first_names(files).escape_debug()
+        printable(path), first_names(files).escape_debug()
     )]
     OtherStore {
         /// The directory.
@@ -128,13 +130,16 @@ pub enum Error {
         files: Vec<String>,
     },
     /// There is no log in the directory.
-    #[error("{} holds no log", path.display())]
+    #[error("{} holds no log", printable(path))]
     NotALog {
         /// The directory.
         path: PathBuf,
     },
     /// The file was written by a newer version.
-    #[error("{}: format {found} is newer than {supported}, the newest this version reads", path.display())]
+    #[error(
+        "{}: format {found} is newer than {supported}, the newest this version reads",
+        printable(path)
+    )]
     NewerFormat {
         /// The file.
         path: PathBuf,
@@ -165,7 +170,7 @@ pub enum Error {
     },
     /// A master key is missing or wrong, or a key file is unusable. Nothing was changed on disk.
     /// This is not corruption, and must not start a repair.
-    #[error("{}: {why}", path.display())]
+    #[error("{}: {why}", printable(path))]
     Key {
         /// The encrypted file or the key file.
         path: PathBuf,
@@ -176,7 +181,7 @@ pub enum Error {
 
 /// The prefix of an I/O error message: the operation and the path.
 fn io_prefix(op: &str, path: &Path) -> String {
-    if op.is_empty() { String::new() } else { format!("{op} {}: ", path.display()) }
+    if op.is_empty() { String::new() } else { format!("{op} {}: ", printable(path)) }
 }
 
 /// Lists the first few of `names`, and counts the others.

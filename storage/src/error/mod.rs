@@ -298,7 +298,7 @@ impl std::fmt::Display for Damage {
         if let Some(key) = group {
             write!(f, "group {key}: ")?;
         }
-        let file = self.file.display();
+        let file = shell::printable(&self.file);
         match (reason, &self.mismatch) {
             (Reason::MissingSegment, Some(how)) => {
                 write!(f, "{file} does not match the next segment: {how}")?;

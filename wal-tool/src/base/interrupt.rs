@@ -26,13 +26,14 @@ use std::{
 };
 
 #[cfg(unix)]
+use hardlog::internal::printable;
 use signal_hook::iterator::Signals;
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     low_level,
 };
 
-use crate::base::{exit::INTERRUPTED, number::printable};
+use crate::base::exit::INTERRUPTED;
 
 static STATE: Mutex<State> =
     Mutex::new(State { cleanup: Vec::new(), deferring: false, requested: false });
@@ -134,7 +135,7 @@ fn on_signal(signal: i32) {
         Some(claim) => report(&format!(
             "interrupted: no log can be opened or created in the destination until you repeat the \
              command, or delete {}",
-            printable(&claim.display().to_string())
+            printable(claim)
         )),
         None => report("interrupted"),
     }

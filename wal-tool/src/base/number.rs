@@ -4,6 +4,7 @@ use base64::{
     Engine, alphabet,
     engine::{GeneralPurpose, general_purpose::PAD},
 };
+use hardlog::internal::is_printable;
 
 /// Formats a byte count with one decimal place, such as `212.4 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
@@ -92,7 +93,7 @@ pub(crate) fn text_into(out: &mut Vec<u8>, bytes: &[u8]) {
             match c {
                 '\\' => out.extend_from_slice(b"\\\\"),
                 '"' => out.extend_from_slice(b"\\\""),
-                c if c.is_control() => {
+                c if !is_printable(c) => {
                     out.extend_from_slice(c.escape_default().to_string().as_bytes())
                 }
                 c => out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
@@ -103,15 +104,6 @@ pub(crate) fn text_into(out: &mut Vec<u8>, bytes: &[u8]) {
             hex_into(out, std::slice::from_ref(byte));
         }
     }
-}
-
-/// Escapes the control characters, which a terminal would obey, in a name or other foreign text.
-pub(crate) fn printable(text: &str) -> String {
-    let mut escaped = String::new();
-    for c in text.chars() {
-        if c.is_control() { escaped.extend(c.escape_default()) } else { escaped.push(c) }
-    }
-    escaped
 }
 
 /// Wraps `text` between words at `width` characters. A longer word gets its own line.

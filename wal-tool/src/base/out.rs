@@ -13,7 +13,7 @@ use std::{
 };
 
 use clap::ValueEnum;
-use hardlog::inspect::Progress;
+use hardlog::{inspect::Progress, internal::printable};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
@@ -44,6 +44,8 @@ pub(crate) enum Style {
 }
 
 impl Style {
+    const ALL: [Self; 5] = [Self::Good, Self::Warn, Self::Bad, Self::Strong, Self::Quiet];
+
     const fn code(self) -> &'static str {
         match self {
             Self::Good => "32",
@@ -153,8 +155,15 @@ impl Out {
         Ok(())
     }
 
-    /// Prints a line of text.
+    /// Prints a line of text. It may contain names and stored text, so everything that a terminal
+    /// would obey is escaped, except for the sequences of [`Self::styled`].
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
+        let mut text = printable(text);
+        if self.colour {
+            for code in Style::ALL.map(Style::code).into_iter().chain(["0"]) {
+                text = text.replace(&format!(r"\u{{1b}}[{code}m"), &format!("\x1b[{code}m"));
+            }
+        }
         self.unless_closed(|to| writeln!(to, "{text}"))
     }
 
@@ -267,7 +276,7 @@ impl Out {
         self.bar.set_length(total);
         self.bar.set_position(done);
         // Strip the leading zeros of segment names so that they fit the terminal.
-        self.bar.set_message(number::printable(what.trim_start_matches('0')));
+        self.bar.set_message(printable(what.trim_start_matches('0')));
     }
 
     /// Shows a spinner for an operation of unknown length.
@@ -312,7 +321,7 @@ impl Out {
 /// not panic if that is closed.
 pub(crate) fn note(text: &str) {
     // There is nowhere to report a failure to print.
-    let _ = writeln!(io::stderr(), "wal-tool: {}", number::printable(text));
+    let _ = writeln!(io::stderr(), "wal-tool: {}", printable(text));
 }
 
 /// Creates a progress bar on standard error, which is hidden unless that is a terminal.

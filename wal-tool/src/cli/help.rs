@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, error::ContextKind};
+use hardlog::internal::printable;
 
 use crate::{
     base::{exit, number, out::COLUMNS},
@@ -18,7 +19,14 @@ pub(crate) fn parse() -> Result<ArgMatches, clap::Error> {
         // A word that is no command is parsed as the directory, and the error blames the next one.
         let partial = commands::definition().ignore_errors(true).try_get_matches().ok();
         let word = partial.as_ref().and_then(|matches| matches.get_one::<PathBuf>("dir"));
-        word.and_then(|word| as_unknown_command(word)).unwrap_or(error)
+        // The error quotes an argument, which a wildcard may have supplied.
+        let escaped = std::env::args_os().map(printable);
+        let error =
+            with_help(commands::definition()).try_get_matches_from(escaped).err().unwrap_or(error);
+        word.and_then(|word| {
+            as_unknown_command(printable(word).as_ref()).filter(|_| !word.exists())
+        })
+        .unwrap_or(error)
     })
 }
 

@@ -162,7 +162,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         out.paragraph("  ", note)?;
         mode::print_unchecked(&report, out)?;
         for what in &list.left_out {
-            out.paragraph("  ", &format!("omitted: {}", number::printable(what)))?;
+            out.paragraph("  ", &format!("omitted: {what}"))?;
         }
         // GNU tar takes `a:b` for a file on the host `a`.
         let here = if output.to_string_lossy().contains(':') { "." } else { "" };

@@ -175,7 +175,7 @@ fn human(
         row("quarantine", format!("{files} set aside by recovery or repair"))?;
     }
     if !found.foreign.is_empty() {
-        row("foreign", format!("{} (ignored)", number::printable(&found.foreign.join(", "))))?;
+        row("foreign", format!("{} (ignored)", found.foreign.join(", ")))?;
     }
     verdict(report, dir, out)
 }

@@ -11,6 +11,7 @@ use hardlog::{
     inspect::{
         Advice, Code, Finding, Outcome, Role, SegmentReport, Severity, VerifyOptions, VerifyReport,
     },
+    internal::printable,
 };
 
 use crate::{
@@ -102,7 +103,7 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         out.line(&format!("  {symbol} {trouble}"))?;
     }
     if !report.foreign.is_empty() {
-        let names = number::printable(&report.foreign.join(", "));
+        let names = printable(report.foreign.join(", "));
         out.paragraph("  ", &format!("unrelated files, ignored: {names}"))?;
     }
     result(report, out)?;

@@ -15,7 +15,7 @@ fn control_characters_in_the_names_of_stray_files_are_escaped() {
     let home = home.path();
     for dir in ["n1", "n1/snapshots", "n1/tmp", "n1/quarantine", "other", "remains/quarantine"] {
         fs::create_dir_all(home.join(dir)).expect("create the directory");
-        for name in ["Icon\r", "x\x1b[2J.wal", "y\nADVICE.redb"] {
+        for name in ["Icon\r", "x\x1b[2J.wal", "y\nADVICE.redb", "\u{202e}z"] {
             fs::write(home.join(dir).join(name), "stray").expect("write the file");
         }
     }
@@ -32,7 +32,26 @@ fn control_characters_in_the_names_of_stray_files_are_escaped() {
         printed.push(refused.expect_err("the directory is in use").to_string());
     }
     for text in printed {
-        assert!(!text.contains(['\r', '\x1b']) && !text.contains("\nADVICE.redb"), "{text:?}");
+        assert!(
+            !text.contains(['\r', '\x1b', '\u{202e}']) && !text.contains("\nADVICE.redb"),
+            "{text:?}"
+        );
+    }
+}
+
+#[test]
+fn the_name_of_the_directory_is_escaped() {
+    const NAME: &str = "n\x1b[2J\u{202e}\nADVICE";
+    let home = drills::set_up(&[(NAME, logs::bad_payload())]);
+    for command in ["status", "verify", "groups", "repair", "repair n1", "truncate --after=400"] {
+        for colour in ["--color=never", "--color=always"] {
+            let mut tool = crate::installed();
+            tool.args(command.split(' ')).args([NAME, colour]).current_dir(&home);
+            let output = tool.output().expect("the tool runs");
+            let text = text(&output.stdout) + &text(&output.stderr);
+            assert!(text.contains(r"n\u{1b}[2J\u{202e}\nADVICE"), "{command}: {text:?}");
+            assert!(!["\x1b[2J", "\u{202e}"].iter().any(|raw| text.contains(raw)), "{text:?}");
+        }
     }
 }
 

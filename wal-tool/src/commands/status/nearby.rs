@@ -52,7 +52,7 @@ fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
         let options = VerifyOptions::new().quick(true);
         let message = match inspect::verify(&DiskFs::new(log), options, &mut |_| {}) {
             Ok(report) => summary(&report),
-            Err(e) => number::printable(&e.to_string()),
+            Err(e) => e.to_string(),
         };
         out.line(&format!("  {:<width$}  {message}", next::shell_quote(log)))?;
     }

@@ -15,6 +15,8 @@ use std::{
     time::Duration,
 };
 
+use hardlog::internal::printable;
+
 use crate::base::{exit::Failure, number};
 
 /// How long the program may take for one payload, or to end.
@@ -74,7 +76,7 @@ impl Program {
         match self.answers.recv_timeout(self.timeout) {
             Ok(Answer { has_surplus: true, .. }) => Err(self.too_many_lines()),
             Ok(Answer { line, .. }) => {
-                Ok(number::printable(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n'])))
+                Ok(printable(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n'])))
             }
             Err(RecvTimeoutError::Disconnected) => Err(self.failure("ended without an answer")),
             Err(RecvTimeoutError::Timeout) => {
