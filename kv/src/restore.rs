@@ -16,7 +16,7 @@ use hardlog::{
     },
 };
 use hardlog_raft::rescue::{Restore, RestoreError};
-use serde_json::Value;
+use serde::Deserialize;
 
 use crate::{
     Failure,
@@ -29,6 +29,7 @@ use crate::{
 
 /// The largest manifest that is read, in bytes.
 const MANIFEST_MAX: u64 = 64 << 20;
+const NOT_A_MANIFEST: &str = "not a backup manifest that this version can read";
 
 /// Restores the backup and prints how to start the new cluster.
 pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
@@ -124,7 +125,7 @@ fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), 
 
 /// Fails unless `dir` is missing or empty.
 fn check_empty(dir: &Path) -> Result<(), String> {
-    let name = printable(&dir);
+    let name = printable(dir);
     // Such a path looks missing, but can name any directory once its parents have been created.
     if missing_ancestors(dir).iter().any(|dir| dir.ends_with("..")) {
         return Err(format!("{name} has .. after a missing directory; give the path without .."));
@@ -194,15 +195,13 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
     if !log.exists() && !path.exists() {
         return Ok(Source { log: backup, is_damaged: false });
     }
-    let unreadable = |why: &dyn std::fmt::Display| format!("{}: {why}", printable(&path));
-    let manifest = read_manifest(&path).map_err(|why| unreadable(&why))?;
-    let malformed = || unreadable(&"not a backup manifest that this version can read");
-    let files =
-        manifest["files"].as_array().filter(|_| manifest["schema"] == "wal-tool.manifest/1");
-    for listed in files.ok_or_else(malformed)? {
-        let dir = Dir::ALL.into_iter().find(|dir| listed["dir"] == dir.name());
-        let name = listed["name"].as_str().and_then(|name| Path::new(name).file_name());
-        let (dir, name) = dir.zip(name).ok_or_else(malformed)?;
+    let manifest = read_manifest(&path)
+        .map_err(|why| format!("{}: {why}; use another backup", printable(&path)))?;
+    for listed in &manifest.files {
+        let dir = Dir::ALL.into_iter().find(|dir| listed.dir == dir.name());
+        let (dir, name) = dir
+            .zip(Path::new(&listed.name).file_name())
+            .ok_or_else(|| format!("{}: {NOT_A_MANIFEST}", printable(&path)))?;
         let file = log.join(dir.name()).join(name);
         let why = match matches_manifest(&file, listed) {
             Ok(true) => continue,
@@ -211,24 +210,35 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
         };
         return Err(format!("{}: {why}; use another backup", printable(&file)).into());
     }
-    Ok(Source { log, is_damaged: manifest["verdict"] == "damaged" })
+    Ok(Source { log, is_damaged: manifest.verdict == "damaged" })
 }
 
-/// Reads a manifest, to which an editor may have added a byte order mark.
-fn read_manifest(path: &Path) -> io::Result<Value> {
-    let mut text = Vec::new();
-    File::open(path)?.take(MANIFEST_MAX).read_to_end(&mut text)?;
-    let encoding = match &text[..] {
-        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => "UTF-32",
-        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => "UTF-16",
-        [0xEF, 0xBB, 0xBF, json @ ..] | json => return Ok(serde_json::from_slice(json)?),
-    };
-    Err(io::Error::other(format!(
-        "it starts with a {encoding} byte order mark; save it as UTF-8, and try again"
-    )))
+/// The fields of `wal-tool.manifest/1` that a restore needs.
+#[derive(Deserialize)]
+struct Manifest {
+    schema: String,
+    #[serde(default)]
+    verdict: String,
+    files: Vec<ListedFile>,
 }
 
-fn matches_manifest(path: &Path, listed: &Value) -> io::Result<bool> {
+#[derive(Deserialize)]
+struct ListedFile {
+    dir: String,
+    name: String,
+    len: u64,
+    crc: String,
+}
+
+fn read_manifest(path: &Path) -> Result<Manifest, String> {
+    match serde_json::from_str::<Manifest>(&settings::file::text(path, MANIFEST_MAX)?) {
+        Ok(manifest) if manifest.schema == "wal-tool.manifest/1" => Ok(manifest),
+        Ok(_) => Err(NOT_A_MANIFEST.to_owned()),
+        Err(error) => Err(format!("{NOT_A_MANIFEST}: {error}")),
+    }
+}
+
+fn matches_manifest(path: &Path, listed: &ListedFile) -> io::Result<bool> {
     let len = fs::metadata(path)?.len();
     let mut file = BufReader::with_capacity(1 << 20, File::open(path)?.take(len));
     let mut hasher = crc32fast::Hasher::new();
@@ -237,5 +247,5 @@ fn matches_manifest(path: &Path, listed: &Value) -> io::Result<bool> {
         let read = chunk.len();
         file.consume(read);
     }
-    Ok(listed["len"] == len && listed["crc"] == format!("{:08x}", hasher.finalize()))
+    Ok(listed.len == len && listed.crc == format!("{:08x}", hasher.finalize()))
 }

@@ -9,7 +9,7 @@ mod access;
 pub(crate) mod encryption;
 pub(crate) mod environment;
 mod exposure;
-mod file;
+pub(crate) mod file;
 pub(crate) mod values;
 
 use std::{
@@ -231,7 +231,7 @@ pub(crate) fn from_sources(
     let (environment, named) = environment::read(environment)?;
     let config = config.or(named.as_deref());
     config.map_or(Ok(()), environment::check_file)?;
-    let place = config.map_or(String::new(), |path| printable(&path));
+    let place = config.map_or(String::new(), printable);
     let file = config.map_or(Ok(Settings::default()), file::read);
     let file = file.map_err(|why| format!("{place}: {why}"))?;
     let dirs = [

@@ -32,10 +32,10 @@ impl Secret {
             Self::Value(password) => Ok(password.clone()),
             Self::File(path) => {
                 environment::check_file(path)?;
-                file::text(path)
+                file::text(path, file::FILE_MAX)
                     .and_then(|text| Password::new(&text).map_err(|why| why.to_string()))
                     .map_err(|why| {
-                        format!("cannot use the password file {}: {why}", printable(&path))
+                        format!("cannot use the password file {}: {why}", printable(path))
                     })
             }
         }

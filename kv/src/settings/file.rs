@@ -1,8 +1,13 @@
-//! Reads settings from a TOML file in UTF-8 or UTF-16, with or without a byte-order mark, and with
-//! LF, CR LF or CR line endings.
+//! Reads settings from a TOML file in UTF-8, or in UTF-16 with a byte order mark, and with LF, CR LF
+//! or CR line endings.
 
-use std::{fs::File, io::Read, path::Path};
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::Path,
+};
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use toml::de::{DeTable, DeValue};
 
 use super::{Settings, parse};
@@ -10,25 +15,36 @@ use super::{Settings, parse};
 /// Quotes and spaces that web pages and word processors substitute, and that are not TOML syntax.
 const LOOK_ALIKES: [char; 6] = ['\u{a0}', '“', '”', '„', '‘', '’'];
 /// The maximum file size in bytes.
-const FILE_MAX: u64 = 1 << 20;
+pub(super) const FILE_MAX: u64 = 1 << 20;
 
 /// Reads a settings file.
 pub(super) fn read(path: &Path) -> Result<Settings, String> {
     // TOML allows a CR only before an LF.
-    settings(&text(path)?.replace("\r\n", "\n").replace('\r', "\n"))
+    settings(&text(path, FILE_MAX)?.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-/// Reads a text file. An error never includes the file's contents.
-pub(super) fn text(path: &Path) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    let file = File::open(path).and_then(|file| file.take(FILE_MAX + 1).read_to_end(&mut bytes));
-    match file {
-        Err(error) => Err(error.to_string()),
-        Ok(_) if bytes.len() as u64 > FILE_MAX => {
-            Err(format!("the file is longer than {FILE_MAX} bytes"))
+/// Reads a text file of up to `len_max` bytes. An error never includes the file's contents.
+pub(crate) fn text(path: &Path, len_max: u64) -> Result<String, String> {
+    let read = || -> io::Result<Vec<u8>> {
+        let (mut bytes, mut file) = (Vec::new(), File::open(path)?.take(len_max + 1));
+        let mut decoder = DecodeReaderBytesBuilder::new();
+        decoder.utf8_passthru(true).strip_bom(true).build(&mut file).read_to_end(&mut bytes)?;
+        if file.limit() == 0 {
+            return Err(io::Error::other(format!("the file is longer than {len_max} bytes")));
         }
-        Ok(_) => decode(&bytes),
+        Ok(bytes)
+    };
+    let bytes = read().map_err(|error| error.to_string())?;
+    let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    // The decoder replaces invalid UTF-16, and passes the zeros of UTF-16 without a mark.
+    let valid = valid.split(['\u{fffd}', '\0']).next().unwrap_or_default();
+    if valid.len() < bytes.len() {
+        let line = valid.matches('\n').count() + 1;
+        return Err(format!(
+            "line {line}: a control character or invalid text: save the file as UTF-8"
+        ));
     }
+    Ok(valid.to_owned())
 }
 
 fn settings(text: &str) -> Result<Settings, String> {
@@ -91,36 +107,6 @@ fn ambiguous_cluster_id(written: &str, decimal: i64) -> String {
     )
 }
 
-/// Decodes the file. UTF-16 is detected by a byte-order mark or a zero byte in the first character.
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks(2).map(|pair| match pair {
-            [a, b] => unit([*a, *b]),
-            // An odd trailing byte becomes a lone surrogate, which fails to decode.
-            _ => 0xd800,
-        });
-        let text: Result<String, _> = char::decode_utf16(units).collect();
-        text.map_err(|_| "invalid UTF-16: save the file as UTF-8".to_owned())
-    };
-    let swapped = |[a, b]: [u8; 2]| u16::from_le_bytes([b, a]);
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, swapped),
-        [letter, 0, ..] if *letter > 0 => utf16(bytes, u16::from_le_bytes),
-        [0, letter, ..] if *letter > 0 => utf16(bytes, swapped),
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest),
-        _ => utf8(bytes),
-    }
-}
-
-fn utf8(bytes: &[u8]) -> Result<String, String> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        format!("line {line}: invalid UTF-8: save the file as UTF-8")
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -143,14 +129,12 @@ mod tests {
         let big = |text: &str| {
             text.encode_utf16().flat_map(|unit| unit.swap_bytes().to_le_bytes()).collect()
         };
-        let forms: [Vec<u8>; 7] = [
+        let forms: [Vec<u8>; 5] = [
             text.replace('\n', "\r").into_bytes(),
             windows.clone().into_bytes(),
             marked.clone().into_bytes(),
             little(&marked),
             big(&marked),
-            little(&windows),
-            big(&windows),
         ];
         for (number, form) in forms.iter().enumerate() {
             assert_eq!(saved(form).as_ref(), Ok(&expected), "form {number}");
@@ -170,8 +154,9 @@ mod tests {
     fn invalid_encodings_and_oversized_files_are_rejected() {
         let error = saved(b"tick = 20\ndir = \"gr\xf6\xdfe\"\n").unwrap_err();
         assert!(error.contains("line 2") && error.contains("UTF-8"), "{error}");
-        assert!(saved(b"\xff\xfet\0i").is_err());
-        assert!(saved(b"\xff\xfet\0i\0c").is_err());
+        for utf_16 in [&b"\xff\xfe#\0i"[..], b"\xff\xfe#\0\0\xd8c\0", b"#\0a\0"] {
+            assert!(saved(utf_16).unwrap_err().contains("save the file as UTF-8"));
+        }
         assert!(saved(&vec![b'\n'; 2 << 20]).unwrap_err().contains("longer"));
     }
 

@@ -55,18 +55,13 @@ fn a_deleted_key_is_restored_into_a_new_cluster_that_can_grow() {
     cluster.settle();
     let files = backup(&cluster.nodes.node_dir(2), &root.join("backup"));
 
-    // An editor has added a byte order mark.
     let manifest = root.join("backup/manifest.json");
     let marked = format!("\u{feff}{}", fs::read_to_string(&manifest).unwrap());
+    fs::File::create(&manifest).unwrap().set_len(65 << 20).unwrap();
+    assert!(restore(root, &["--dir=1"]).unwrap_err().contains("longer than"));
+    // An editor has saved the manifest as UTF-16.
     let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(&manifest, wide).unwrap();
-    assert!(restore(root, &["--dir=1"]).unwrap_err().contains("UTF-16 byte order mark"));
-    for encode in [u32::to_le_bytes, u32::to_be_bytes] {
-        let wide: Vec<u8> = marked.chars().map(u32::from).flat_map(encode).collect();
-        fs::write(&manifest, wide).unwrap();
-        assert!(restore(root, &["--dir=1"]).unwrap_err().contains("UTF-32 byte order mark"));
-    }
-    fs::write(&manifest, marked).unwrap();
 
     // The backup was killed while it moved its files into place.
     let claim = root.join("backup/.partial.lock");

@@ -7,7 +7,7 @@
 //! ```
 //! This is a separate crate because both `raft-lab` and `hardlog-raft` render timelines, and
 //! `raft-lab` depends on `hardlog-raft`. The simulator and the test suites of `hardlog-raft` write
-//! a timeline next to the trace of each failed run. The only dependency is a JSON parser.
+//! a timeline next to the trace of each failed run. It does not depend on the engine.
 //!
 //! Rows are streamed from the input to the page. Metadata that is known only at the end, such as
 //! the set of nodes, is written after them. The page embeds every event, so their number is
@@ -17,7 +17,6 @@
 //! cannot be parsed.
 
 pub mod clock;
-mod decode;
 pub mod format;
 pub mod lines;
 mod page;

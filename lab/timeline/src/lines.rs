@@ -1,7 +1,7 @@
 //! Reads lines of arbitrary bytes from a file, from standard input, or from a growing file.
 //!
-//! UTF-16 input is transcoded to UTF-8. Memory use is bounded: for a line longer than `LINE_MAX`,
-//! only its first `LINE_MAX` bytes and its full length are kept.
+//! UTF-16 with a byte order mark is transcoded to UTF-8. Memory use is bounded: for a line longer
+//! than `LINE_MAX`, only its first `LINE_MAX` bytes and its full length are kept.
 //!
 //! A followed file is polled at its end. If it has become shorter, it was truncated or replaced,
 //! and reading restarts from the beginning. An unterminated last line is returned only if the file
@@ -9,18 +9,20 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead, BufReader, Cursor, Seek, SeekFrom},
+    io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom},
     path::{Path, PathBuf},
     thread,
     time::Duration,
 };
 
-use crate::decode::Decoded;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 
 /// The maximum number of bytes kept per line.
 pub const LINE_MAX: usize = 256 << 10;
 /// The polling interval for a followed file.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The decoder looks for a byte order mark only once, in this many bytes.
+const MARK_LEN: u64 = 3;
 
 /// One line, without its terminator.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -48,7 +50,7 @@ impl Line {
 
 /// A source of lines.
 pub struct Lines {
-    from: Decoded<Box<dyn BufRead>>,
+    from: BufReader<Box<dyn Read>>,
     /// The path to poll for more data, if the file is being followed.
     follow: Option<PathBuf>,
     line: Line,
@@ -58,20 +60,29 @@ impl Lines {
     /// Opens `path`, or standard input for `-`. If `follow` is set, reads wait for the file to
     /// grow.
     pub fn open(path: &Path, follow: bool) -> io::Result<Self> {
-        let stdin = path.as_os_str() == "-";
-        let from: Box<dyn BufRead> = if stdin {
-            Box::new(BufReader::new(io::stdin()))
-        } else {
-            Box::new(BufReader::with_capacity(LINE_MAX, File::open(path)?))
-        };
-        let follow = (follow && !stdin).then(|| path.to_owned());
-        Ok(Self { from: Decoded::new(from), follow, line: Line::default() })
+        if path.as_os_str() == "-" {
+            return Ok(Self::new(io::stdin(), None));
+        }
+        let file = File::open(path)?;
+        if !follow {
+            return Ok(Self::new(file, None));
+        }
+        let followed = Followed { path: path.to_owned(), file: Some(file), offset: 0 };
+        Ok(Self::new(followed, Some(path.to_owned())))
     }
 
     /// Reads lines from a buffer in memory.
     pub fn of(bytes: impl AsRef<[u8]> + 'static) -> Self {
-        let from: Box<dyn BufRead> = Box::new(Cursor::new(bytes));
-        Self { from: Decoded::new(from), follow: None, line: Line::default() }
+        Self::new(Cursor::new(bytes), None)
+    }
+
+    fn new(from: impl Read + 'static, follow: Option<PathBuf>) -> Self {
+        let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(from);
+        Self {
+            from: BufReader::with_capacity(LINE_MAX, Box::new(text)),
+            follow,
+            line: Line::default(),
+        }
     }
 
     /// Returns the next line, or `None` at the end of input. A followed file has no end: the method
@@ -93,7 +104,6 @@ impl Lines {
             }
             idle()?;
             thread::sleep(POLL_INTERVAL);
-            self.reopen()?;
         }
     }
 
@@ -102,8 +112,15 @@ impl Lines {
         loop {
             let buffer = match self.from.fill_buf() {
                 Ok(buffer) => buffer,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(error),
+                Err(error) => match (error.kind(), &self.follow) {
+                    (ErrorKind::Interrupted, _) => continue,
+                    (ErrorKind::WouldBlock | ErrorKind::NotFound, Some(_)) => return Ok(false),
+                    (ErrorKind::UnexpectedEof, Some(path)) => {
+                        *self = Self::open(path, true)?;
+                        continue;
+                    }
+                    _ => return Err(error),
+                },
             };
             if buffer.is_empty() {
                 return Ok(false);
@@ -124,25 +141,35 @@ impl Lines {
             }
         }
     }
+}
 
-    /// Reopens the followed file. Restarts from the beginning if the file is now shorter than the
-    /// number of bytes already read.
-    fn reopen(&mut self) -> io::Result<()> {
-        let Some(path) = &self.follow else { return Ok(()) };
-        // The file may be missing while it is being replaced. Retry on the next poll.
-        let Ok(meta) = std::fs::metadata(path) else { return Ok(()) };
-        let mut file = File::open(path)?;
-        let truncated = meta.len() < self.from.consumed();
-        if !truncated {
-            file.seek(SeekFrom::Start(self.from.consumed()))?;
+/// A growing file. At its end, a read fails with `WouldBlock`, so that the decoder keeps an
+/// incomplete character. The next read opens the file again, because it may have been replaced,
+/// and fails with `UnexpectedEof` if reading must restart.
+struct Followed {
+    path: PathBuf,
+    file: Option<File>,
+    offset: u64,
+}
+
+impl Read for Followed {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let Some(file) = &mut self.file else {
+            let mut file = File::open(&self.path)?;
+            if !(MARK_LEN..=file.metadata()?.len()).contains(&self.offset) {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            file.seek(SeekFrom::Start(self.offset))?;
+            self.file = Some(file);
+            return self.read(buf);
+        };
+        let len = file.read(buf)?;
+        if len == 0 {
+            self.file = None;
+            return Err(ErrorKind::WouldBlock.into());
         }
-        let from: Box<dyn BufRead> = Box::new(BufReader::with_capacity(LINE_MAX, file));
-        if truncated {
-            (self.from, self.line) = (Decoded::new(from), Line::default());
-        } else {
-            self.from.replace_source(from);
-        }
-        Ok(())
+        self.offset += len as u64;
+        Ok(len)
     }
 }
 
@@ -180,6 +207,16 @@ mod tests {
     fn binary_lines_are_reported_as_errors() {
         let found = all(Lines::of(b"\xff\xff\nok\n\0\n"));
         assert!(found[0].text().is_err() && found[1].text().is_ok() && found[2].text().is_err());
+    }
+
+    #[test]
+    fn a_followed_file_may_end_within_its_mark_or_a_character() {
+        let bytes: Vec<u8> = "\u{feff}a🙂\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let mut pieces = [0..1, 1..5, 5..7, 7..10].into_iter();
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        let mut lines = Lines::open(file.path(), true).unwrap();
+        let line = lines.next(|| file.write_all(&bytes[pieces.next().unwrap()]));
+        assert_eq!(line.unwrap().unwrap().text(), Ok("a🙂"));
     }
 
     #[test]

@@ -7,12 +7,7 @@
 //!
 //! An argument that is only read may name either `PATH` or `PATH/log`.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    io::{BufRead, BufReader},
-    path::Path,
-};
+use std::{collections::BTreeSet, fs, io, path::Path};
 
 use hardlog::{
     backup::{Backup, CopiedFile, describe_files},
@@ -20,8 +15,7 @@ use hardlog::{
     inspect::{Outcome, VerifyReport},
     internal::location::{self, MANIFEST},
 };
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 
 use super::decoded;
 use crate::{
@@ -29,10 +23,11 @@ use crate::{
     report::json::{self, Crc, Tagged},
 };
 
-/// Maximum size of a manifest, in bytes.
-const MANIFEST_MAX: u64 = 256 << 20;
+/// Maximum size of a manifest, in bytes. That is enough for half a million files.
+const MANIFEST_MAX: u64 = 64 << 20;
 
 const SCHEMA: &str = "wal-tool.manifest/1";
+const ENCODING: &str = "a manifest is JSON in UTF-8, or in UTF-16 with a byte order mark";
 
 /// The contents of a manifest.
 #[derive(Serialize, Deserialize)]
@@ -42,8 +37,7 @@ pub(crate) struct Manifest {
     /// The state of the log when it was copied.
     #[serde(default)]
     verdict: String,
-    /// A malformed row is skipped, so that its file counts as changed.
-    #[serde(default, deserialize_with = "well_formed")]
+    #[serde(default)]
     files: Vec<FileRow>,
 }
 
@@ -55,10 +49,10 @@ struct FileRow {
     crc: Crc,
 }
 
-fn well_formed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<FileRow>, D::Error> {
-    let rows = Value::deserialize(deserializer)?;
-    let rows = rows.as_array().into_iter().flatten();
-    Ok(rows.filter_map(|row| FileRow::deserialize(row).ok()).collect())
+/// The part of a manifest that every version has.
+#[derive(Deserialize)]
+struct Version {
+    schema: Option<String>,
 }
 
 impl Manifest {
@@ -134,7 +128,7 @@ pub(crate) fn write(dir: &Path, manifest: &Manifest) -> Result<(), Failure> {
     let mut done = 0;
     while done < text.len() {
         match to.write_at(&text.as_bytes()[done..], done as u64).map_err(failed)? {
-            0 => return Err(failed(std::io::ErrorKind::WriteZero.into())),
+            0 => return Err(failed(io::ErrorKind::WriteZero.into())),
             count => done += count,
         }
     }
@@ -142,14 +136,14 @@ pub(crate) fn write(dir: &Path, manifest: &Manifest) -> Result<(), Failure> {
     // cannot be restored without it.
     to.sync().map_err(failed)?;
     if text.len() as u64 > MANIFEST_MAX {
-        return Err(failed(std::io::Error::other("the log has too many files for one manifest")));
+        return Err(failed(io::Error::other("the log has too many files for one manifest")));
     }
     let written = DiskFs::new(dir).open(Dir::Root, MANIFEST, Access::Read).map_err(failed)?;
     written.bypass_cache();
     let mut found = vec![0; text.len()];
     written.read_at(&mut found, 0).map_err(failed)?;
     if found != text.as_bytes() {
-        return Err(failed(std::io::Error::other("the data read back differs; check the disk")));
+        return Err(failed(io::Error::other("the data read back differs; check the disk")));
     }
     Ok(())
 }
@@ -157,18 +151,23 @@ pub(crate) fn write(dir: &Path, manifest: &Manifest) -> Result<(), Failure> {
 pub(crate) fn read(path: &Path) -> Result<Manifest, Failure> {
     let failed = |e: &dyn std::fmt::Display| Failure::Io(format!("read {}: {e}", path.display()));
     let found = fs::symlink_metadata(path).map_err(|e| failed(&e))?;
-    if !found.is_file() || found.len() > MANIFEST_MAX {
+    if !found.is_file() {
         return Err(failed(&"not a backup manifest"));
     }
-    let mut file = BufReader::new(fs::File::open(path).map_err(|e| failed(&e))?);
-    if let [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] =
-        file.fill_buf().map_err(|e| failed(&e))?
-    {
-        return Err(failed(&"it starts with a UTF-32 byte order mark; convert it to UTF-8"));
+    if found.len() > MANIFEST_MAX {
+        let limit = MANIFEST_MAX >> 20;
+        return Err(failed(&format!("a manifest has at most {limit} MiB; use another backup")));
     }
-    let manifest: Value = serde_json::from_reader(decoded(file)).map_err(|e| failed(&e))?;
-    if manifest["schema"] != SCHEMA {
+    let text = fs::File::open(path).and_then(|file| io::read_to_string(decoded(file)));
+    let text = text.map_err(|e| failed(&format!("{e}; {ENCODING}")))?;
+    let version: Version =
+        serde_json::from_str(&text).map_err(|e| failed(&format!("{e}; {ENCODING}")))?;
+    if version.schema.as_deref() != Some(SCHEMA) {
         return Err(failed(&"not a backup manifest, or an unsupported version of one"));
     }
-    Manifest::deserialize(manifest).map_err(|e| failed(&e))
+    // Not through `Value`, which can take a hundred times the memory of its text.
+    serde_json::from_str(&text).map_err(|e| {
+        let path = path.display();
+        Failure::Damaged(format!("{path} has changed since it was made: {e}; use another backup"))
+    })
 }

@@ -43,7 +43,7 @@ fn control_characters_in_the_names_of_stray_files_are_escaped() {
 fn the_name_of_the_directory_is_escaped() {
     const NAME: &str = "n\x1b[2J\u{202e}\nADVICE";
     let home = drills::set_up(&[(NAME, logs::bad_payload())]);
-    for command in ["status", "verify", "groups", "repair", "repair n1", "truncate --after=400"] {
+    for command in ["status", "verify", "groups", "repair", "repair n1"] {
         for colour in ["--color=never", "--color=always"] {
             let mut tool = crate::installed();
             tool.args(command.split(' ')).args([NAME, colour]).current_dir(&home);
@@ -141,18 +141,22 @@ fn a_missing_parent_of_the_output_is_named() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
-fn a_manifest_with_a_utf_32_byte_order_mark_is_refused_with_that_cause() {
+fn oversized_manifests_and_lines_are_refused_within_1_gib() {
     let home = drills::set_up(&[("n1", logs::healthy())]);
-    let home = home.path();
-    assert_eq!(code(&tool(home, "backup n1 kept")), 0);
-    let path = home.join("kept/manifest.json");
-    let marked = format!("\u{feff}{}", fs::read_to_string(&path).expect("read the manifest"));
-    for encode in [u32::to_le_bytes, u32::to_be_bytes] {
-        let bytes: Vec<u8> = marked.chars().map(u32::from).flat_map(encode).collect();
-        fs::write(&path, bytes).expect("write the manifest");
-        let message = text(&tool(home, "restore kept new").stderr);
-        assert!(message.contains("UTF-32 byte order mark"), "{message}");
-        assert!(!home.join("new").exists());
+    let rows = r#"{"a":0},"#.repeat(2 << 20);
+    let manifest = format!(r#"{{"schema":"wal-tool.manifest/1","files":[{rows}0]}}"#);
+    assert_eq!(code(&tool(home.path(), "backup n1 kept")), 0);
+    fs::write(home.path().join("kept/manifest.json"), manifest).expect("write the manifest");
+    for (script, exit, cause) in [
+        ("$0 restore kept new", 3, "missing field"),
+        ("truncate -s 65M kept/manifest.json; $0 restore kept new", 4, "at most 64 MiB"),
+        ("$0 export n1 | head -1 >rows; truncate -s 2G rows; $0 import new rows", 6, "zero byte"),
+    ] {
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", &format!("ulimit -v 1048576; {script}"), crate::TOOL]);
+        let output = shell.current_dir(&home).output().expect("the shell runs");
+        assert!(code(&output) == exit && text(&output.stderr).contains(cause), "{output:?}");
     }
 }

@@ -31,7 +31,8 @@ const VALUES_MAX: usize = 4096;
 /// The UTF-8 byte order mark.
 const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
 
-/// Appends the next line and its end to `line`. Returns whether the line has an end.
+/// Appends the next line and its end to `line`. Returns whether the line has an end. It stops early
+/// at a zero byte, which no JSON contains.
 ///
 /// LF and CRLF end a line. So does CR, unless it is spacing within a JSON object. No string in an
 /// export contains a brace, so counting them is enough to tell.
@@ -46,11 +47,16 @@ fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
         if buffer.is_empty() || is_after_cr && buffer[0] != b'\n' {
             return Ok(is_after_cr);
         }
-        let at = buffer.iter().position(|byte| matches!(byte, b'\n' | b'\r' | b'{' | b'}'));
+        let at = buffer.iter().position(|byte| matches!(byte, b'\n' | b'\r' | b'{' | b'}' | 0));
         let len = at.map_or(buffer.len(), |at| at + 1);
+        if line.capacity() - line.len() < len {
+            // Doubling would take the longest line to 1 GiB.
+            line.try_reserve_exact(len + line.len() / 8)?;
+        }
         line.extend_from_slice(&buffer[..len]);
         input.consume(len);
         match line.last() {
+            Some(0) => return Ok(false),
             Some(b'\n') => return Ok(true),
             Some(b'\r') => is_after_cr = depth == 0,
             Some(b'{') => depth += 1,
@@ -134,6 +140,11 @@ impl Lines<'_> {
             let has_newline = read.map_err(|e| Failure::Io(format!("read the export: {e}")))?;
             if self.line.is_empty() {
                 return Err(self.invalid("the export is truncated"));
+            }
+            if self.line.ends_with(&[0]) {
+                return Err(self.invalid(
+                    "the export contains a zero byte, so it is incomplete or not in UTF-8; copy it again",
+                ));
             }
             if self.line.len() as u64 > len_max {
                 return Err(self.over_limit(&format!("{} MiB", len_max >> 20)));
