@@ -26,7 +26,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog_raft::status::WriteBlock;
+use hardlog_raft::{internal::add_twins, status::WriteBlock};
 use http_body_util::Full;
 use hyper::{Method, Request, Response, StatusCode, body::Incoming, header, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -290,7 +290,7 @@ fn status(shared: &Shared) -> String {
     let (mode, key_id) = shared.replica.log_mode().unzip();
     let expiries = shared.certificates.seconds_left();
     let expiries: BTreeMap<_, _> = expiries.map(|(purpose, left)| (purpose.name(), left)).collect();
-    let mut text = json!({
+    let mut object = json!({
         "id": status.id,
         "version": info::VERSION,
         "role": role,
@@ -330,10 +330,9 @@ fn status(shared: &Shared) -> String {
         "disk_hangs": health.disk_hangs,
         "uptime_seconds": shared.started.elapsed().as_secs(),
         "members": members(shared),
-    })
-    .to_string();
-    text.push('\n');
-    text
+    });
+    add_twins(&mut object);
+    format!("{object}\n")
 }
 
 #[cfg(test)]

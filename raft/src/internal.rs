@@ -1,5 +1,6 @@
 //! What only the other crates of this repository use. It can change in any release.
 
+pub use crate::json_ids::{EXACT_MAX, add_twins};
 pub use crate::transport::hello::PassingHello;
 
 /// The deterministic simulator.

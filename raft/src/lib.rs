@@ -66,6 +66,7 @@ mod inbox;
 mod incoming_snapshot;
 #[doc(hidden)]
 pub mod internal;
+mod json_ids;
 mod log_view;
 mod member;
 pub mod membership;

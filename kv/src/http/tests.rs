@@ -29,6 +29,15 @@ fn a_stalled_disk_or_thread_is_unhealthy_even_with_a_leader() {
 }
 
 #[test]
+fn a_large_id_is_also_a_string() {
+    let replica = Arc::new(FakeReplica::default());
+    let (id, view) = (u64::MAX - 1, replica.view());
+    let server = Server::new(id, replica, view, format!("{id}=127.0.0.1:1@2").parse().unwrap(), 1);
+    let status = status(&server.shared());
+    assert!(status.contains(&format!(r#""id":{id},"id_text":"{id}""#)), "{status}");
+}
+
+#[test]
 fn a_damaged_node_reports_why_it_is_unhealthy() {
     let (replica, server) = node();
     let problem = || why_unhealthy(&server.shared()).unwrap_or("healthy");

@@ -58,6 +58,7 @@ const INDEPENDENT: [&str; 2] = ["stream", "group"];
 /// The layers of hardlog-raft, lowest first.
 const RAFT_LAYERS: &[&str] = &[
     "config",
+    "json_ids",
     "log_view",
     "member",
     "message",

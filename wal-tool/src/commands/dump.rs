@@ -18,13 +18,14 @@ use hardlog::{
     inspect::{self, VerifyReport},
     internal::{self, BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness},
 };
+use hardlog_raft::internal::EXACT_MAX;
 use serde_json::json;
 
 use self::changes::{as_json, describe_change};
 use crate::{
     base::{
         exit::{self, CommandResult, Failure},
-        json_value::{EXACT_MAX, to_result},
+        json_value::to_result,
         number,
         out::{Format, Out, Style, note},
     },
