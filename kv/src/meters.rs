@@ -314,43 +314,52 @@ pub(crate) struct Process {
     open_files: f64,
 }
 
+#[cfg(target_os = "linux")]
 impl Process {
     /// The resident set size alone, which is cheaper to read.
     pub(crate) fn resident_bytes() -> Option<u64> {
-        parse_resident_bytes(&std::fs::read_to_string("/proc/self/status").ok()?)
+        Some(procfs::process::Process::myself().ok()?.statm().ok()?.resident * procfs::page_size())
     }
 
     pub(crate) fn read() -> Option<Self> {
-        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-        // The command name in parentheses may contain any character, so parse from its end.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let number = |n: usize| fields.get(n)?.parse::<u32>().ok().map(f64::from);
-        // Fields 11 and 12 after the name are the user and system CPU times. They are in ticks of
-        // `USER_HZ`, which is 100 on all common architectures.
-        let cpu_seconds = (number(11)? + number(12)?) / 100.0;
-        let resident_bytes = Self::resident_bytes()?;
-        let open_count = std::fs::read_dir("/proc/self/fd").ok()?.count();
-        let open_files = f64::from(u32::try_from(open_count).ok()?);
-        Some(Self { cpu_seconds, resident_bytes, open_files })
+        let process = procfs::process::Process::myself().ok()?;
+        Self::with_times(&process, &process.stat().ok()?)
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "a metric is a float; ticks stay below 2^53")]
+    fn with_times(
+        process: &procfs::process::Process,
+        stat: &procfs::process::Stat,
+    ) -> Option<Self> {
+        Some(Self {
+            cpu_seconds: (stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64,
+            resident_bytes: Self::resident_bytes()?,
+            open_files: process.fd_count().ok()? as f64,
+        })
     }
 }
 
-/// Parses the resident set size in bytes from `/proc/self/status`. `stat` is not used because it
-/// counts pages, whose size varies.
-fn parse_resident_bytes(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u32 = line.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
-    Some(u64::from(kib) * 1024)
+#[cfg(not(target_os = "linux"))]
+impl Process {
+    pub(crate) fn resident_bytes() -> Option<u64> {
+        None
+    }
+
+    pub(crate) fn read() -> Option<Self> {
+        None
+    }
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 
     #[test]
-    fn resident_size_is_parsed_from_kilobytes() {
-        let status = "Name:\tkv\nVmHWM:\t    9000 kB\nVmRSS:\t    5432 kB\nThreads:\t9\n";
-        assert_eq!(parse_resident_bytes(status), Some(5432 * 1024));
-        assert_eq!(parse_resident_bytes("Name:\tkv\n"), None);
+    fn a_process_is_still_reported_after_2_to_the_32_ticks() {
+        let own = procfs::process::Process::myself().unwrap();
+        let mut stat = own.stat().unwrap();
+        stat.utime = 1 << 32;
+        let process = Process::with_times(&own, &stat).unwrap();
+        assert!(process.cpu_seconds > 4e6 && process.resident_bytes > 1 << 20);
     }
 }

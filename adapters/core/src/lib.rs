@@ -14,6 +14,8 @@ mod append;
 pub mod key_values;
 pub mod loss;
 pub mod migration;
+#[doc(hidden)]
+pub mod mount;
 pub mod open;
 pub mod recovery;
 pub mod release;

@@ -107,7 +107,7 @@ pub fn open_and_kill(kind: &Kind, fill: Fill, dir: &Path) -> Result<Opened> {
 }
 
 fn open_child(kind: &Kind, last_index: u64, dir: &Path) -> Result<()> {
-    let before = memory("VmRSS:");
+    let before = memory().map(|(now, _)| now);
     let started = Instant::now();
     let store = (kind.open)(dir, &Options::new())?;
     let took = started.elapsed();

@@ -7,6 +7,7 @@ use std::{
 };
 
 use hardlog::fs::{DiskFs, Fs};
+use hardlog_adapter_core::mount::mount_of;
 use tempfile::TempDir;
 
 /// The end of an error message.
@@ -27,7 +28,6 @@ pub struct Disk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mount {
     pub(super) device: String,
-    pub(super) point: PathBuf,
     /// The type, such as `ext4`.
     pub(super) kind: String,
 }
@@ -40,7 +40,11 @@ impl Disk {
     pub fn of(dir: &Path) -> io::Result<Self> {
         check_writable(dir)?;
         let dir = dir.canonicalize()?;
-        let mount = containing(mounts(), &dir);
+        let mount =
+            mount_of(&dir).map(|it| Mount { device: it.device, kind: it.kind }).or_else(|| {
+                let table = Command::new("mount").output().ok()?.stdout;
+                find_in_bsd_table(&String::from_utf8_lossy(&table), &dir)
+            });
         Ok(Self { dir, mount })
     }
 
@@ -110,64 +114,33 @@ pub(super) fn scratch(dir: &Path) -> io::Result<TempDir> {
     })
 }
 
-/// Returns the mounted file systems in the order of mounting, or none if they cannot be listed.
-fn mounts() -> Vec<Mount> {
-    if let Ok(table) = fs::read("/proc/self/mounts") {
-        return String::from_utf8_lossy(&table).lines().filter_map(parse_linux).collect();
-    }
-    let table = Command::new("mount").output().map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&table).lines().filter_map(parse_bsd).collect()
-}
-
-/// Parses a line such as `/dev/sda1 /mnt ext4 rw 0 0`.
-fn parse_linux(line: &str) -> Option<Mount> {
-    let mut fields = line.split(' ').map(|field| field.replace("\\040", " "));
-    Some(Mount { device: fields.next()?, point: fields.next()?.into(), kind: fields.next()? })
-}
-
-/// Parses a line such as `/dev/disk3s1 on /mnt (apfs, local)`.
-fn parse_bsd(line: &str) -> Option<Mount> {
-    let (device, rest) = line.split_once(" on ")?;
-    let (point, options) = rest.rsplit_once(" (")?;
-    let kind = options.split([',', ')']).next()?;
-    Some(Mount { device: device.to_owned(), point: point.into(), kind: kind.to_owned() })
-}
-
-/// Returns the deepest mount that contains `dir`. Of several on one point, the last is visible.
-fn containing(mounts: Vec<Mount>, dir: &Path) -> Option<Mount> {
-    let above = mounts.into_iter().filter(|mount| dir.starts_with(&mount.point));
-    above.max_by_key(|mount| mount.point.components().count())
+/// Returns the deepest mount that contains `dir`, from lines such as `/dev/disk3s1 on /mnt (apfs,
+/// local)`. Of several on one point, the last is visible.
+fn find_in_bsd_table(table: &str, dir: &Path) -> Option<Mount> {
+    let above = table.lines().filter_map(|line| {
+        let (device, rest) = line.split_once(" on ")?;
+        let (point, options) = rest.rsplit_once(" (")?;
+        let kind = options.split([',', ')']).next()?.to_owned();
+        dir.starts_with(point).then(|| (point.len(), Mount { device: device.to_owned(), kind }))
+    });
+    above.max_by_key(|(len, _)| *len).map(|(_, mount)| mount)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn disk(table: &str, parse: fn(&str) -> Option<Mount>, dir: &str) -> Disk {
-        let mount = containing(table.lines().filter_map(parse).collect(), Path::new(dir));
-        Disk { dir: dir.into(), mount }
-    }
-
-    #[test]
-    fn a_directory_is_on_the_deepest_and_latest_mount_above_it() {
-        let table = "/dev/sda1 / ext4 rw 0 0\n\
-                     /dev/sdb1 /tmp ext4 rw 0 0\n\
-                     tmpfs /tmp tmpfs rw 0 0\n\
-                     /dev/sdc1 /my\\040disk xfs rw 0 0";
-        let of = |dir| disk(table, parse_linux, dir);
-        assert_eq!(of("/tmp/a").to_string(), "/tmp/a (tmpfs)");
-        assert_eq!(of("/tmp2").file_system(), "ext4 on /dev/sda1");
-        assert_eq!(of("/my disk/a").file_system(), "xfs on /dev/sdc1");
-        assert!(of("/tmp/a").is_memory());
-        assert!(!of("/tmp2").is_memory());
-    }
-
     #[test]
     fn the_mount_table_of_macos_is_understood() {
-        let table = "/dev/disk3s1 on / (apfs, local)\n/dev/disk4 on /Volumes/a (2) (hfs)";
-        assert_eq!(disk(table, parse_bsd, "/Users").file_system(), "apfs on /dev/disk3s1");
-        assert_eq!(disk(table, parse_bsd, "/Volumes/a (2)").file_system(), "hfs on /dev/disk4");
-        assert_eq!(disk("", parse_bsd, "/").file_system(), "unknown");
+        let table = "/dev/disk3s1 on / (apfs, local)\n/dev/disk4 on /Volumes/a (2) (hfs)\n\
+                     tmpfs on /tmp (tmpfs)";
+        let of =
+            |dir: &str| Disk { dir: dir.into(), mount: find_in_bsd_table(table, dir.as_ref()) };
+        assert_eq!(of("/tmp2").file_system(), "apfs on /dev/disk3s1");
+        assert_eq!(of("/Volumes/a (2)").file_system(), "hfs on /dev/disk4");
+        assert_eq!(of("/tmp/a").to_string(), "/tmp/a (tmpfs)");
+        assert_eq!(of("relative").file_system(), "unknown");
+        assert!(of("/tmp/a").is_memory() && !of("/tmp2").is_memory());
     }
 
     #[test]

@@ -155,7 +155,7 @@ mod tests {
     };
 
     fn disk(dir: &str, kind: &str) -> Disk {
-        let mount = Mount { device: "/dev/sda1".into(), point: "/".into(), kind: kind.into() };
+        let mount = Mount { device: "/dev/sda1".into(), kind: kind.into() };
         Disk { dir: dir.into(), mount: Some(mount) }
     }
 

@@ -6,8 +6,6 @@ use crate::Result;
 
 /// The unit of a file's block count.
 const BLOCK_LEN: u64 = 512;
-/// The unit of the times in `/proc/self/stat`.
-const TICK_MILLIS: u64 = 10;
 
 pub(crate) struct Costs {
     /// The bytes that were passed to write calls.
@@ -25,12 +23,14 @@ pub(crate) struct Costs {
 impl Costs {
     /// The counters of this process since its start.
     fn read(disk: u64) -> Result<Self> {
+        let process = procfs::process::Process::myself()?;
+        let (io, stat) = (process.io()?, process.stat()?);
         Ok(Self {
-            written: field("/proc/self/io", "wchar:")?,
-            flushed: field("/proc/self/io", "write_bytes:")?,
+            written: io.wchar,
+            flushed: io.write_bytes,
             disk,
-            memory: field("/proc/self/status", "VmHWM:")? << 10,
-            cpu_millis: cpu_millis()?,
+            memory: process.status()?.vmhwm.ok_or("the kernel reports no peak memory")? << 10,
+            cpu_millis: (stat.utime + stat.stime) * 1000 / procfs::ticks_per_second(),
         })
     }
 
@@ -87,25 +87,4 @@ impl<'a> Meter<'a> {
 fn disk_usage(path: &Path) -> u64 {
     let inner = fs::read_dir(path).into_iter().flatten().flatten().map(|it| disk_usage(&it.path()));
     fs::metadata(path).map_or(0, |it| it.blocks() * BLOCK_LEN) + inner.sum::<u64>()
-}
-
-fn read(path: &str) -> Result<String> {
-    let text = fs::read_to_string(path);
-    Ok(text.map_err(|error| format!("cannot read {path}: {error}; run this on Linux"))?)
-}
-
-/// The number that follows `name` in a file.
-fn field(path: &str, name: &str) -> Result<u64> {
-    let text = read(path)?;
-    let value = text.split_whitespace().skip_while(|word| *word != name).nth(1);
-    Ok(value.ok_or_else(|| format!("cannot find {name} in {path}; use another kernel"))?.parse()?)
-}
-
-fn cpu_millis() -> Result<u64> {
-    /// The fields between the program's name and its user time.
-    const SKIPPED_COUNT: usize = 11;
-    let text = read("/proc/self/stat")?;
-    let after_name = text.rsplit(')').next().unwrap_or_default();
-    let times = after_name.split_whitespace().skip(SKIPPED_COUNT).take(2);
-    times.map(|ticks| Ok(TICK_MILLIS * ticks.parse::<u64>()?)).sum()
 }

@@ -53,7 +53,7 @@ pub fn run_child(words: &[&str]) -> Option<Result<()>> {
     let &[CHILD, name, dir] = words else { return None };
     let kind = ALL.into_iter().find(|kind| kind.name == name)?;
     Some(open(kind, Path::new(dir)).and_then(|store| {
-        let peak = memory("VmHWM:").ok_or("this system does not report the peak memory")?;
+        let (_, peak) = memory().ok_or("this system does not report the peak memory")?;
         writeln!(io::stdout(), "{peak}")?;
         store.close()
     }))

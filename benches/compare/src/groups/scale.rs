@@ -205,7 +205,7 @@ fn millis_since(started: Instant) -> f64 {
 }
 
 fn peak_mib() -> f64 {
-    memory("VmHWM:").map_or(f64::NAN, |kib| kib as f64 / 1024.0)
+    memory().map_or(f64::NAN, |(_, kib)| kib as f64 / 1024.0)
 }
 
 fn used_mib(dir: &Path) -> Result<f64> {

@@ -5,6 +5,8 @@
 
 use std::{fs, path::Path};
 
+use hardlog_adapter_core::mount::mount_of;
+
 /// A mounted file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mount {
@@ -19,20 +21,19 @@ pub(crate) struct Mount {
 impl Mount {
     /// Looks up the mount that contains `dir`, following symlinks.
     pub(crate) fn of(dir: &Path) -> Self {
-        let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        let path = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
-        let Some((mut mount, numbers)) = find(&table, &path) else { return Self::default() };
+        let Some(mount) = mount_of(dir) else { return Self::default() };
+        let (major, minor) = mount.numbers;
         // For a partition, the queue attributes are on the parent device.
         let places = ["queue/rotational", "../queue/rotational"];
-        let rotational = places
-            .iter()
-            .find_map(|place| fs::read_to_string(format!("/sys/dev/block/{numbers}/{place}")).ok());
-        mount.rotating = rotational.and_then(|rotational| match rotational.trim() {
+        let rotational = places.iter().find_map(|place| {
+            fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/{place}")).ok()
+        });
+        let rotating = rotational.and_then(|rotational| match rotational.trim() {
             "0" => Some(false),
             "1" => Some(true),
             _ => None,
         });
-        mount
+        Self { kind: mount.kind, device: mount.device, rotating }
     }
 
     /// Returns whether this is an in-memory file system.
@@ -47,54 +48,9 @@ impl Mount {
     }
 }
 
-/// Returns the mount that contains `path`, and its `major:minor` device number. The deepest mount
-/// point wins; among mounts on the same point, the last one wins.
-fn find(table: &str, path: &Path) -> Option<(Mount, String)> {
-    let mut best: Option<(usize, Mount, String)> = None;
-    for line in table.lines() {
-        let Some((front, back)) = line.split_once(" - ") else { continue };
-        let front: Vec<&str> = front.split(' ').collect();
-        let mut back = back.split(' ');
-        let (Some(numbers), Some(place)) = (front.get(2), front.get(4)) else { continue };
-        let place = place.replace("\\040", " ");
-        if !path.starts_with(&place) || best.as_ref().is_some_and(|(len, ..)| *len > place.len()) {
-            continue;
-        }
-        let mut word = || back.next().unwrap_or_default().to_owned();
-        let mount = Mount { kind: word(), device: word(), rotating: None };
-        best = Some((place.len(), mount, (*numbers).to_owned()));
-    }
-    best.map(|(_, mount, numbers)| (mount, numbers))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const TABLE: &str = "\
-22 27 0:21 / /proc rw,relatime - proc proc rw
-27 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw
-25 24 0:23 / /dev/shm rw,relatime - tmpfs tmpfs rw
-31 27 8:17 / /my\\040disk rw - xfs /dev/sdb1 rw
-32 27 8:33 / /my\\040disk rw - nfs4 server:/x rw
-rubbish";
-
-    #[test]
-    fn the_deepest_and_most_recent_mount_is_chosen() {
-        let of = |path: &str| {
-            let (mount, numbers) = find(TABLE, Path::new(path)).expect("a mount contains the path");
-            (mount.kind, mount.device, numbers)
-        };
-        let is = |kind: &str, device: &str, numbers: &str| {
-            (kind.to_owned(), device.to_owned(), numbers.to_owned())
-        };
-        assert_eq!(of("/data/n1"), is("ext4", "/dev/vda", "254:0"));
-        assert_eq!(of("/dev/shm/n1"), is("tmpfs", "tmpfs", "0:23"));
-        // Paths are compared by component, not by string prefix.
-        assert_eq!(of("/dev/shmx"), is("ext4", "/dev/vda", "254:0"));
-        assert_eq!(of("/my disk/n1"), is("nfs4", "server:/x", "8:33"));
-        assert_eq!(find("", Path::new("/")), None);
-    }
 
     #[test]
     fn memory_and_remote_file_systems_are_recognised() {
