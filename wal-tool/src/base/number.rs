@@ -58,18 +58,11 @@ pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     BASE64.decode(text).ok()
 }
 
-/// Encodes as lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let mut out = Vec::with_capacity(bytes.len() * 2);
-    hex_into(&mut out, bytes);
-    String::from_utf8(out).expect("hexadecimal digits are ASCII")
-}
-
-/// Like [`hex`], but appends to `out`.
+/// Appends lower-case hexadecimal to `out`.
 pub(crate) fn hex_into(out: &mut Vec<u8>, bytes: &[u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let digit = |nibble: u8| DIGITS[usize::from(nibble & 15)];
-    out.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(*byte)]));
+    let start = out.len();
+    out.resize(start + bytes.len() * 2, 0);
+    hex::encode_to_slice(bytes, &mut out[start..]).expect("a byte takes two digits");
 }
 
 /// Returns the number of characters in `text`, excluding ANSI colour sequences.
@@ -143,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_encoded_as_base64_hex_and_text() {
+    fn bytes_are_encoded_as_base64_and_text() {
         let cases =
             [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg==")];
         for (bytes, encoded) in cases {
@@ -158,7 +151,6 @@ mod tests {
         for bad in bad_padding.into_iter().chain(["Zm9*", "-_8=", "Zm9v\n", "Zm 9"]) {
             assert_eq!(decode_base64(bad), None, "{bad}");
         }
-        assert_eq!(hex(&[0, 255, 16]), "00ff10");
         assert_eq!(text(b"a\"b\\\n\xff\xc3\xa4"), "a\\\"b\\\\\\n\\xff\u{e4}");
     }
 

@@ -80,7 +80,7 @@ fn object(field: &Field) -> Value {
     json!({
         "offset": field.offset,
         "len": field.len,
-        "bytes": number::hex(&field.bytes),
+        "bytes": hex::encode(&field.bytes),
         "name": field.name,
         "says": field.says,
         "good": good,

@@ -54,7 +54,7 @@ impl Field {
         match requested.unwrap_or(Encoding::Base64) {
             Encoding::None => None,
             Encoding::Utf8 => Some(Self::Utf8(String::from_utf8_lossy(payload).into_owned())),
-            Encoding::Hex => Some(Self::Hex(number::hex(payload))),
+            Encoding::Hex => Some(Self::Hex(hex::encode(payload))),
             Encoding::Base64 => Some(Self::Base64(number::base64(payload))),
         }
     }

@@ -17,7 +17,7 @@ use std::{
 
 use hardlog::internal::printable;
 
-use crate::base::{exit::Failure, number};
+use crate::base::exit::Failure;
 
 /// How long the program may take for one payload, or to end.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,7 +71,7 @@ impl Program {
         self.check_in_step()?;
         if let Some(requests) = &self.requests {
             // If the program has closed its input, the missing answer reports that.
-            drop(requests.send(number::hex(payload) + "\n"));
+            drop(requests.send(hex::encode(payload) + "\n"));
         }
         match self.answers.recv_timeout(self.timeout) {
             Ok(Answer { has_surplus: true, .. }) => Err(self.too_many_lines()),

@@ -28,7 +28,7 @@ use tempfile::TempDir;
 use super::{
     artifacts::{OWN_TRACE, keep},
     net::Net,
-    server::{DIR, SERVER_ARGS, ServerArgs, TEST, hex, unhex},
+    server::{DIR, SERVER_ARGS, ServerArgs, TEST, unhex},
 };
 use crate::suites::harness::{Index, Servers, Term};
 
@@ -403,7 +403,7 @@ impl Servers for Processes {
     }
 
     fn submit(&mut self, server: usize, command: &[u8]) -> Option<(Index, Term)> {
-        let answer = self.ask(server, &format!("submit {}", hex(command)))?;
+        let answer = self.ask(server, &format!("submit {}", hex::encode(command)))?;
         let (index, term) = answer.split_once(' ')?;
         Some((index.parse().ok()?, term.parse().ok()?))
     }

@@ -124,17 +124,8 @@ impl ServerArgs {
     }
 }
 
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a string cannot fail");
-        text
-    })
-}
-
 pub(super) fn unhex(text: &str) -> Option<Bytes> {
-    let pairs = text.as_bytes().chunks(2);
-    let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    pairs.map(byte).collect::<Option<Vec<u8>>>().map(Bytes::from)
+    hex::decode(text).ok().map(Bytes::from)
 }
 
 /// A state machine that stores its commands and reports each to the test.
@@ -152,7 +143,8 @@ impl Reporter {
 
 impl StateMachine for Reporter {
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
-        let line = |command: &Command| format!("a {} {}\n", command.index, hex(&command.data));
+        let line =
+            |command: &Command| format!("a {} {}\n", command.index, hex::encode(&command.data));
         let text: String = commands.iter().map(line).collect();
         self.report(&text);
         let own = |command: &Command| (command.index, Bytes::copy_from_slice(&command.data));
@@ -182,7 +174,7 @@ struct Frozen(BTreeMap<u64, Bytes>);
 
 impl FrozenSnapshot for Frozen {
     fn write_to(&self, to: &mut dyn Write) -> io::Result<()> {
-        self.0.iter().try_for_each(|(index, data)| writeln!(to, "r {index} {}", hex(data)))
+        self.0.iter().try_for_each(|(index, data)| writeln!(to, "r {index} {}", hex::encode(data)))
     }
 }
 
@@ -286,6 +278,4 @@ fn server_arguments_round_trip() {
     };
     assert_eq!(ServerArgs::decode(&server_args.encode()), Some(server_args));
     assert_eq!(ServerArgs::decode("127.0.0.1:1 2 3"), None);
-    assert_eq!(unhex(&hex(&[0, 255, 16])).as_deref(), Some(&[0, 255, 16][..]));
-    assert_eq!(unhex("0g"), None);
 }
