@@ -74,11 +74,5 @@ impl Fs for Overlay<'_> {
         None
     }
 
-    forward! {
-        fs:
-        fn root(&self) -> &Path;
-        fn free_space(&self) -> io::Result<u64>;
-        fn random(&self) -> io::Result<u64>;
-        fn now(&self) -> Duration;
-    }
+    forward! { fs: root, free_space, random, now }
 }

@@ -255,19 +255,8 @@ impl File for RereadFile {
     }
 
     forward! {
-        file:
-        fn bypass_cache(&self) -> bool;
-        fn wait(&self, pause: Duration);
-        fn read_ahead(&self, offset: u64, len: u64);
-        fn allocated(&self) -> io::Result<u64>;
-        fn inode(&self) -> io::Result<Option<(u64, u64)>>;
-        fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize>;
-        fn sync(&self) -> io::Result<()>;
-        fn len(&self) -> io::Result<u64>;
-        fn allocate(&self, len: u64) -> io::Result<()>;
-        fn written(&self) -> io::Result<Option<u64>>;
-        fn rest(&self, dir: Dir, name: &str);
-        fn hold(&self) -> io::Result<()>;
+        file: bypass_cache, wait, read_ahead, allocated, inode, write_at, sync, len, allocate,
+        written, rest, hold,
     }
 }
 
@@ -300,29 +289,9 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Reread<P> {
     }
 
     forward! {
-        fs:
-        fn root(&self) -> &Path;
-        fn is_part(&self) -> bool;
-        fn make_dirs(&self) -> io::Result<()>;
-        fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>>;
-        fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>;
-        fn sync_dir(&self, dir: Dir) -> io::Result<()>;
-        fn check_sync(&self, weak: bool) -> io::Result<()>;
-        fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
-        fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
-        fn is_pinned(&self) -> bool;
-        fn lock_holder(&self) -> Option<String>;
-        fn lock_state(&self) -> LockState;
-        fn close_idle(&self);
-        fn free_space(&self) -> io::Result<u64>;
-        fn is_out_of_inodes(&self) -> bool;
-        fn free_space_in(&self, dir: Dir) -> io::Result<u64>;
-        fn rename_space(&self) -> u64;
-        fn has_reflinks(&self) -> bool;
-        fn block(&self) -> u64;
-        fn random(&self) -> io::Result<u64>;
-        fn now(&self) -> Duration;
-        fn wait(&self, pause: Duration);
+        fs: root, is_part, make_dirs, list, link, sync_dir, check_sync, lock, pin, is_pinned,
+        lock_holder, lock_state, close_idle, free_space, is_out_of_inodes, free_space_in,
+        rename_space, has_reflinks, block, random, now, wait,
     }
 }
 

@@ -119,11 +119,5 @@ impl<F: Fs> Fs for SingleSegmentFs<F> {
         self.inner.lock_state()
     }
 
-    forward! {
-        inner:
-        fn root(&self) -> &Path;
-        fn free_space(&self) -> io::Result<u64>;
-        fn random(&self) -> io::Result<u64>;
-        fn now(&self) -> Duration;
-    }
+    forward! { inner: root, free_space, random, now }
 }

@@ -99,29 +99,9 @@ impl Fs for Leftovers {
     }
 
     forward! {
-        fs:
-        fn root(&self) -> &Path;
-        fn is_part(&self) -> bool;
-        fn make_dirs(&self) -> io::Result<()>;
-        fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>>;
-        fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>>;
-        fn rename_space(&self) -> u64;
-        fn has_reflinks(&self) -> bool;
-        fn sync_dir(&self, dir: Dir) -> io::Result<()>;
-        fn check_sync(&self, weak: bool) -> io::Result<()>;
-        fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
-        fn lock_holder(&self) -> Option<String>;
-        fn lock_state(&self) -> LockState;
-        fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
-        fn is_pinned(&self) -> bool;
-        fn close_idle(&self);
-        fn free_space(&self) -> io::Result<u64>;
-        fn free_space_in(&self, dir: Dir) -> io::Result<u64>;
-        fn is_out_of_inodes(&self) -> bool;
-        fn block(&self) -> u64;
-        fn random(&self) -> io::Result<u64>;
-        fn now(&self) -> Duration;
-        fn wait(&self, pause: Duration);
+        fs: root, is_part, make_dirs, list, open, rename_space, has_reflinks, sync_dir, check_sync,
+        lock, lock_holder, lock_state, pin, is_pinned, close_idle, free_space, free_space_in,
+        is_out_of_inodes, block, random, now, wait,
     }
 }
 

@@ -7,6 +7,7 @@ use std::{any::Any, fmt, sync::Mutex};
 use super::*;
 use crate::{
     Batch, Class,
+    fs::forward::forward,
     fs::{Access, DirEntry, File},
 };
 
@@ -64,9 +65,6 @@ impl fmt::Debug for Source<'_> {
 }
 
 impl Fs for Source<'_> {
-    fn root(&self) -> &Path {
-        self.disk.root()
-    }
     fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         self.hook.lock().unwrap()();
         self.disk.list(dir)
@@ -79,18 +77,7 @@ impl Fs for Source<'_> {
     fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
         if self.pins { self.disk.pin() } else { Ok(Box::new(())) }
     }
-    fn lock_holder(&self) -> Option<String> {
-        self.disk.lock_holder()
-    }
-    fn free_space(&self) -> io::Result<u64> {
-        self.disk.free_space()
-    }
-    fn random(&self) -> io::Result<u64> {
-        self.disk.random()
-    }
-    fn now(&self) -> Duration {
-        self.disk.now()
-    }
+    forward! { disk: root, lock_holder, free_space, random, now }
     fn make_dirs(&self) -> io::Result<()> {
         panic!("the source is read-only")
     }

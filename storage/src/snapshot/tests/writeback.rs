@@ -4,7 +4,10 @@
 use std::{any::Any, ops::Range, path::Path, sync::Mutex, time::Duration};
 
 use super::{receive::offer, *};
-use crate::fs::{Access, File};
+use crate::{
+    fs::forward::forward,
+    fs::{Access, File},
+};
 
 const ID: EntryId = EntryId { index: 40, term: 5, tag: 1 };
 const STEP: u64 = 128 << 10;
@@ -55,24 +58,8 @@ impl File for Observed<Arc<dyn File>> {
         self.waits.lock().unwrap().push(offset..offset + len);
         if self.fails { Err(io::Error::from_raw_os_error(EIO)) } else { Ok(()) }
     }
-    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.inner.read_at(buf, offset)
-    }
-    fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
-        self.inner.write_at(buf, offset)
-    }
-    fn sync(&self) -> io::Result<()> {
-        self.inner.sync()
-    }
-    fn len(&self) -> io::Result<u64> {
-        self.inner.len()
-    }
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        self.inner.allocate(len)
-    }
-    fn map(&self) -> io::Result<Option<Bytes>> {
-        self.inner.map()
-    }
+
+    forward! { inner: read_at, write_at, sync, len, allocate, map }
 }
 
 impl Fs for Observed<SimFs> {
@@ -80,40 +67,9 @@ impl Fs for Observed<SimFs> {
         let inner = self.inner.create(dir, name)?;
         Ok(Arc::new(Observed { inner, waits: Arc::clone(&self.waits), fails: self.fails }))
     }
-    fn root(&self) -> &Path {
-        self.inner.root()
-    }
-    fn make_dirs(&self) -> io::Result<()> {
-        self.inner.make_dirs()
-    }
-    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
-        self.inner.list(dir)
-    }
-    fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
-        self.inner.open(dir, name, access)
-    }
-    fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
-        self.inner.rename(from, to)
-    }
-    fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {
-        self.inner.unlink(dir, name)
-    }
-    fn sync_dir(&self, dir: Dir) -> io::Result<()> {
-        self.inner.sync_dir(dir)
-    }
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        self.inner.lock()
-    }
-    fn lock_holder(&self) -> Option<String> {
-        self.inner.lock_holder()
-    }
-    fn free_space(&self) -> io::Result<u64> {
-        self.inner.free_space()
-    }
-    fn random(&self) -> io::Result<u64> {
-        self.inner.random()
-    }
-    fn now(&self) -> Duration {
-        self.inner.now()
+
+    forward! {
+        inner: root, make_dirs, list, open, rename, unlink, sync_dir, lock, lock_holder, free_space,
+        random, now,
     }
 }

@@ -29,32 +29,13 @@ impl Fs for SlowFs {
     }
 
     forward! {
-        fs:
-        fn root(&self) -> &Path;
-        fn make_dirs(&self) -> io::Result<()>;
-        fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>>;
-        fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>>;
-        fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>;
-        fn unlink(&self, dir: Dir, name: &str) -> io::Result<()>;
-        fn sync_dir(&self, dir: Dir) -> io::Result<()>;
-        fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>>;
-        fn lock_holder(&self) -> Option<String>;
-        fn free_space(&self) -> io::Result<u64>;
-        fn random(&self) -> io::Result<u64>;
-        fn now(&self) -> Duration;
+        fs: root, make_dirs, list, open, rename, unlink, sync_dir, lock, lock_holder, free_space,
+        random, now,
     }
 }
 
 impl File for SlowFile {
-    forward! {
-        file:
-        fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
-        fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize>;
-        fn sync(&self) -> io::Result<()>;
-        fn len(&self) -> io::Result<u64>;
-        fn allocate(&self, len: u64) -> io::Result<()>;
-        fn map(&self) -> io::Result<Option<bytes::Bytes>>;
-    }
+    forward! { file: read_at, write_at, sync, len, allocate, map }
 }
 
 impl Drop for SlowFile {
