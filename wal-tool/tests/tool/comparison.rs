@@ -106,7 +106,7 @@ fn an_earlier_release_behaves_the_same() {
         println!("{} times, first in {}:\n{difference}", runs.len(), runs[0]);
     }
     println!("{run_count} runs on {} logs printed {} objects", subjects.len(), objects.len());
-    let unseen: Vec<_> = schema::top_level_names().filter(|it| !objects.contains(it)).collect();
+    let unseen: Vec<_> = schema::top_level_names().filter(|it| !objects.contains(*it)).collect();
     assert!(unseen.is_empty() || stride > 1, "no command printed {unseen:?}");
     assert!(differences.is_empty(), "{} differences", differences.len());
 }
@@ -130,7 +130,7 @@ struct Comparison {
     /// The first differing lines of a run, and the runs that have them.
     differences: BTreeMap<String, Vec<String>>,
     /// The names of the JSON objects that this release has printed or written.
-    objects: BTreeSet<&'static str>,
+    objects: BTreeSet<String>,
 }
 
 impl Comparison {
@@ -159,9 +159,11 @@ impl Comparison {
         let objects = Deserializer::from_slice(text).into_iter::<Value>();
         for object in objects.map_while(Result::ok).filter(Value::is_object) {
             let short = object["schema"].as_str().and_then(|it| it.strip_prefix("wal-tool."));
-            let is_known = |name: &&str| short.is_some_and(|it| it == format!("{name}/1"));
+            let is_known = |name: &String| short.is_some_and(|it| it == format!("{name}/1"));
             if !self.objects.iter().any(is_known) {
-                self.objects.extend(schema::definition_of(&object));
+                self.objects.extend(
+                    schema::definition_of(&object).expect("python3-jsonschema is installed"),
+                );
             }
         }
     }

@@ -1,12 +1,12 @@
-//! Validates all JSON output of all tests against `wal-tool schema`, and cross-checks the validator
-//! against an independent implementation.
+//! Validates all JSON output of all tests against `wal-tool schema`, with `../validate.py`. Without
+//! Python's jsonschema, the output is only parsed.
 
 use std::{
     env, fs,
-    io::Write,
+    io::{BufRead, BufReader, Write},
     path::Path,
-    process::{Command, Stdio},
-    sync::OnceLock,
+    process::{Child, ChildStdout, Command, Stdio},
+    sync::{LazyLock, Mutex, OnceLock},
 };
 
 use serde_json::{Deserializer, Value, json};
@@ -38,7 +38,7 @@ pub(crate) fn validate_output(arguments: &str, stdout: &[u8]) {
         if !words.contains(&"export") {
             remove_twins(&mut object);
         }
-        if let Err(why) = check(&object) {
+        if let Some(Err(why)) = definition_of(&object) {
             panic!("{arguments}: schema violation: {why}\n{object:#}");
         }
         count += 1;
@@ -63,12 +63,6 @@ fn remove_twins(value: &mut Value) {
     value.as_array_mut().into_iter().flatten().for_each(remove_twins);
 }
 
-/// Validates an object against the definition that its `schema` field names or, without that field,
-/// against the row definitions.
-fn check(object: &Value) -> Result<(), String> {
-    definition_of(object).map(|_| ())
-}
-
 /// Returns the names of the objects that the tool can print.
 pub(crate) fn top_level_names() -> impl Iterator<Item = &'static str> {
     let parts = schema()["anyOf"].as_array().expect("the JSON value is an array");
@@ -78,133 +72,32 @@ pub(crate) fn top_level_names() -> impl Iterator<Item = &'static str> {
     })
 }
 
-/// Returns the name of the definition that `object` conforms to.
-pub(crate) fn definition_of(object: &Value) -> Result<&'static str, String> {
-    let defs = &schema()["$defs"];
-    let named = |definition: &Value| match &object["schema"] {
-        Value::String(_) => definition["properties"]["schema"]["const"] == object["schema"],
-        _ => definition["properties"]["schema"].is_null(),
-    };
-    let mut why = "no definition matches".to_owned();
-    for name in top_level_names().filter(|name| named(&defs[name])) {
-        match fits(object, &defs[name], "") {
-            Ok(()) => return Ok(name),
-            Err(e) => why = e,
-        }
-    }
-    Err(why)
+/// The process of the validator, and its output.
+type Validator = (Child, BufReader<ChildStdout>);
+
+/// Starts the validator, which runs until this process ends.
+fn start_validator() -> Option<Mutex<Validator>> {
+    let mut python = Command::new("/usr/bin/python3");
+    python.args(["-c", include_str!("../validate.py"), TOOL]);
+    let mut child = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok()?;
+    let mut answers = BufReader::new(child.stdout.take()?);
+    let mut greeting = String::new();
+    answers.read_line(&mut greeting).expect("read from the validator");
+    assert!(!greeting.is_empty(), "the validator has failed, or the schema is not valid");
+    (greeting == "ready\n").then(|| Mutex::new((child, answers)))
 }
 
-/// Implements the subset of JSON Schema that wal-tool uses, and panics on any other keyword. Unlike
-/// standard JSON Schema, it rejects undeclared properties.
-fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
-    let mismatch = |what: &str| Err(format!("{at}: {what}"));
-    for (keyword, constraint) in schema.as_object().expect("the JSON value is an object") {
-        match keyword.as_str() {
-            "$ref" => {
-                let name = constraint.as_str().and_then(|name| name.strip_prefix("#/$defs/"));
-                fits(
-                    value,
-                    &self::schema()["$defs"][name.expect("the reference is within this schema")],
-                    at,
-                )?;
-            }
-            "anyOf" => {
-                let mut alternatives =
-                    constraint.as_array().expect("the JSON value is an array").iter();
-                let mut last = Ok(());
-                if !alternatives.any(|alternative| {
-                    last = fits(value, alternative, at);
-                    last.is_ok()
-                }) {
-                    last?;
-                }
-            }
-            "const" if value != constraint => return mismatch(&format!("not {constraint}")),
-            "enum"
-                if !constraint.as_array().expect("the JSON value is an array").contains(value) =>
-            {
-                return mismatch(&format!("{value} is none of {constraint}"));
-            }
-            "type" => is_of(value, constraint.as_str().expect("the JSON value is a string"), at)?,
-            "minimum" if value.as_f64() < constraint.as_f64() => return mismatch("too small"),
-            "pattern" => {
-                pattern(value, constraint.as_str().expect("the JSON value is a string"), at)?
-            }
-            "minItems"
-                if value.as_array().is_some_and(|all| (all.len() as u64) < number(constraint)) =>
-            {
-                return mismatch("too short");
-            }
-            "maxItems"
-                if value.as_array().is_some_and(|all| all.len() as u64 > number(constraint)) =>
-            {
-                return mismatch("too long");
-            }
-            "items" => {
-                for (i, item) in value.as_array().into_iter().flatten().enumerate() {
-                    fits(item, constraint, &format!("{at}/{i}"))?;
-                }
-            }
-            "required" => {
-                let mut names = constraint.as_array().expect("the JSON value is an array").iter();
-                if let Some(name) = names.find(|name| {
-                    value.get(name.as_str().expect("the JSON value is a string")).is_none()
-                }) {
-                    return mismatch(&format!("{name} is missing"));
-                }
-            }
-            "properties" => {
-                for (name, item) in value.as_object().into_iter().flatten() {
-                    let Some(constraint) = constraint.get(name) else {
-                        return mismatch(&format!("{name} is not in the schema"));
-                    };
-                    fits(item, constraint, &format!("{at}/{name}"))?;
-                }
-            }
-            "const" | "enum" | "minimum" | "minItems" | "maxItems" => {}
-            other => panic!("unsupported schema keyword {other}"),
-        }
-    }
-    Ok(())
-}
-
-fn number(value: &Value) -> u64 {
-    value.as_u64().expect("the JSON value is an integer")
-}
-
-fn is_of(value: &Value, kind: &str, at: &str) -> Result<(), String> {
-    let is = match kind {
-        "object" => value.is_object(),
-        "array" => value.is_array(),
-        "string" => value.is_string(),
-        "boolean" => value.is_boolean(),
-        "null" => value.is_null(),
-        "integer" => value.is_u64() || value.is_i64(),
-        "number" => value.is_number(),
-        other => panic!("no type {other}"),
-    };
-    if is { Ok(()) } else { Err(format!("{at}: {value} is not of type {kind}")) }
-}
-
-fn pattern(value: &Value, pattern: &str, at: &str) -> Result<(), String> {
-    let text = value.as_str().unwrap_or_default();
-    let of = |text: &str, more: &str| {
-        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || more.contains(char::from(byte)))
-    };
-    let is_match = match pattern {
-        "^([0-9a-f][0-9a-f])*$" => {
-            text.len().is_multiple_of(2)
-                && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
-        }
-        "^[A-Za-z0-9+/]*={0,2}$" => {
-            let bare = text.trim_end_matches('=');
-            text.len() - bare.len() <= 2 && of(bare, "+/")
-        }
-        "^W[1-6][0-9][0-9]$" => hardlog::inspect::Code::parse(text).is_some(),
-        other => panic!("unsupported schema pattern {other}"),
-    };
-    if is_match { Ok(()) } else { Err(format!("{at}: {text:?} is not {pattern}")) }
+/// Returns the name of the definition that `object` conforms to, or `None` without a validator.
+pub(crate) fn definition_of(object: &Value) -> Option<Result<String, String>> {
+    static VALIDATOR: LazyLock<Option<Mutex<Validator>>> = LazyLock::new(start_validator);
+    let is_optional = env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none();
+    assert!(VALIDATOR.is_some() || is_optional, "no python3-jsonschema");
+    let (child, answers) = &mut *VALIDATOR.as_ref()?.lock().expect("the validator has not failed");
+    let request = format!("{object}\n");
+    child.stdin.as_mut()?.write_all(request.as_bytes()).expect("write to the validator");
+    let mut answer = String::new();
+    answers.read_line(&mut answer).expect("read from the validator");
+    Some(serde_json::from_str(&answer).expect("the validator answers"))
 }
 
 /// Returns all JSON objects in the golden files.
@@ -251,77 +144,18 @@ fn mutations(object: &Value) -> Vec<Value> {
 
 #[test]
 #[ignore = "slow"]
-fn the_validator_rejects_modified_objects() {
+fn the_schema_rejects_modified_objects() {
+    let is_valid = |object: &Value| matches!(definition_of(object), Some(Ok(_)));
     for object in golden() {
-        assert_eq!(check(&object), Ok(()), "{object:#}");
-        let mut more = object.clone();
-        more["surplus"] = json!(1);
-        assert!(check(&more).is_err(), "{object:#}");
-        // Most variants must be rejected, although optional and nullable fields let some pass.
+        let Some(result) = definition_of(&object) else { return };
+        assert!(result.is_ok(), "{result:?} {object:#}");
         let mutations = mutations(&object);
-        let passed = mutations.iter().filter(|object| check(object).is_ok()).count();
+        assert!(!mutations.last().is_some_and(is_valid), "a surplus field passes: {object:#}");
+        // Most variants must be rejected, although optional and nullable fields let some pass.
+        let passed = mutations.iter().filter(|object| is_valid(object)).count();
         assert!(passed * 3 < mutations.len(), "{passed} of {}: {object:#}", mutations.len());
     }
 }
-
-#[test]
-#[ignore = "slow"]
-fn an_independent_validator_agrees() {
-    const PYTHON: &str = "/usr/bin/python3";
-    let there = Command::new(PYTHON).args(["-c", "import jsonschema"]).output();
-    if !there.is_ok_and(|output| output.status.success()) {
-        assert!(env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none(), "no python3-jsonschema");
-        eprintln!("skipped: there is no python3-jsonschema");
-        return;
-    }
-    // Use two objects of each kind, and all of their variants.
-    let mut counts = std::collections::BTreeMap::new();
-    let mut objects = Vec::new();
-    for object in golden() {
-        let kind = format!("{}{}", object["schema"], object["row"]);
-        let count = counts.entry(kind).or_insert(0);
-        *count += 1;
-        if *count <= 2 {
-            objects.extend(mutations(&object));
-            objects.push(object);
-        }
-    }
-    let input = json!({ "schema": schema(), "objects": objects });
-    let mut python = Command::new(PYTHON)
-        .args(["-c", PYTHON_VALIDATOR])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("start the process");
-    let mut stdin = python.stdin.take().expect("the stream is piped");
-    let writer = std::thread::spawn(move || stdin.write_all(input.to_string().as_bytes()));
-    let output = python.wait_with_output().expect("wait for the process");
-    writer.join().expect("join the writer thread").expect("the tool reads its input");
-    assert!(output.status.success(), "the schema is not valid");
-    let reference_result: Vec<bool> =
-        serde_json::from_slice(&output.stdout).expect("parse the JSON");
-    assert_eq!(reference_result.len(), objects.len());
-    for (object, reference_result) in objects.iter().zip(reference_result) {
-        assert_eq!(check(object).is_ok(), reference_result, "{:?} {object:#}", check(object));
-    }
-}
-
-/// Forbids undeclared properties, as [`fits`] does, and prints whether each object is valid.
-const PYTHON_VALIDATOR: &str = r##"
-import json, sys
-from jsonschema import Draft202012Validator
-given = json.load(sys.stdin)
-Draft202012Validator.check_schema(given["schema"])
-def close(part):
-    if isinstance(part, dict):
-        for inner in part.values(): close(inner)
-        if "properties" in part: part["additionalProperties"] = False
-    elif isinstance(part, list):
-        for inner in part: close(inner)
-close(given["schema"])
-validator = Draft202012Validator(given["schema"])
-json.dump([validator.is_valid(one) for one in given["objects"]], sys.stdout)
-"##;
 
 /// Covers the objects that no other test prints.
 #[test]

@@ -147,7 +147,7 @@ impl Store for RaftEngine {
 
 #[cfg(test)]
 mod tests {
-    use hardlog_benches::sustained::settings::Selection;
+    use hardlog_benches::sustained::{settings::Selection, shape::Shape};
 
     use super::*;
 
@@ -155,8 +155,8 @@ mod tests {
     fn both_stores_return_what_was_written() {
         let dir = tempfile::tempdir().unwrap();
         let mut selection = Selection::default();
-        selection.set("--groups", "36").unwrap();
-        selection.set("--shape", "4,8,json,0,sync").unwrap();
+        selection.groups.push(36);
+        selection.shapes.push(Shape::parse("4,8,json,0,sync").unwrap());
         selection.shorten();
         let mut tables = Vec::new();
         let report = |table| {
