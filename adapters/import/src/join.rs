@@ -18,7 +18,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::{Dir, Fs, DiskFs}, internal::layout::BACKUP_MARKER};
+use hardlog::{
+    Batch, Entry, Groups, Log, Options, RecoveryReport,
+    backup::backup,
+    fs::{Dir, DiskFs, Fs},
+    internal::layout::BACKUP_MARKER,
+    internal::printable,
+};
 use hardlog_adapter_core::loss::Loss;
 use hardlog_raft_engine::convert::source::lock;
 
@@ -135,7 +141,7 @@ fn log_dirs(from: &Path) -> Result<BTreeMap<u64, PathBuf>> {
         let Ok(id) = name.parse() else { continue };
         let dir = from.join(name);
         if let Some(other) = dirs.insert(id, dir.clone()) {
-            let (dir, other) = (dir.display(), other.display());
+            let (dir, other) = (printable(dir), printable(other));
             let why = format!("both {dir} and {other} have this number; rename one of them");
             return Err(Error::Group { group: id, why });
         }

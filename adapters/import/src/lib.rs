@@ -31,7 +31,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{MasterKey, Options};
+use hardlog::{MasterKey, Options, internal::printable};
 use hardlog_adapter_core::migration::access;
 use hardlog_raft_engine::convert::SourceError;
 pub use join::{join_logs, join_logs_with};
@@ -147,7 +147,7 @@ pub enum Error {
         source: hardlog_raft_rs::Error,
     },
     /// The directory for all groups could not be created, opened or closed.
-    #[error("{}: {source}", path.display())]
+    #[error("{}: {source}", printable(path))]
     Groups {
         /// The directory.
         path: PathBuf,
@@ -173,7 +173,7 @@ pub enum Error {
         what: String,
     },
     /// A file system operation failed.
-    #[error("{}: {source}", path.display())]
+    #[error("{}: {source}", printable(path))]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -181,24 +181,25 @@ pub enum Error {
         source: io::Error,
     },
     /// The source is not a raft-engine directory.
-    #[error("{} contains no raft-engine files", .0.display())]
+    #[error("{} contains no raft-engine files", printable(.0))]
     NoSource(PathBuf),
     /// The source contains no logs.
-    #[error("{} contains no log directory named by a group number", .0.display())]
+    #[error("{} contains no log directory named by a group number", printable(.0))]
     NoLogs(PathBuf),
     /// The target directory is not empty.
     #[error("{}", not_empty(.0))]
     NotEmpty(PathBuf),
     /// The target is inside a source directory, which must not be written.
-    #[error("{} is inside the source directory; choose a target outside it", .0.display())]
+    #[error("{} is inside the source directory; choose a target outside it", printable(.0))]
     InSource(PathBuf),
     /// A running node has the source open.
-    #[error("{} is in use: stop its node first", .0.display())]
+    #[error("{} is in use: stop its node first", printable(.0))]
     InUse(PathBuf),
     /// Both directories have data under one file number, so they are not those of one engine.
     #[error(
         "{} does not follow {}: they have the same number; check the path of the spill-dir",
-        next.display(), file.display()
+        printable(next),
+        printable(file)
     )]
     NotInOrder {
         /// The file in the main directory.
@@ -207,7 +208,7 @@ pub enum Error {
         next: PathBuf,
     },
     /// A file has no valid raft-engine header, for example because it is encrypted.
-    #[error("{} cannot be read: it is encrypted, corrupt, or in a newer format", .0.display())]
+    #[error("{} cannot be read: it is encrypted, corrupt, or in a newer format", printable(.0))]
     Unreadable(PathBuf),
     /// Some groups were skipped. All others, if any, were imported.
     #[error("{}", lines(refused))]
@@ -220,7 +221,7 @@ pub enum Error {
     /// A source log is encrypted, and the target would not be.
     #[error(
         "{} is encrypted, but the target would not be; pass --key-file to encrypt the target, or \
-         --plaintext to store the data unencrypted", .0.display()
+         --plaintext to store the data unencrypted", printable(.0)
     )]
     WouldDecrypt(PathBuf),
     /// A batch is damaged, and raft-engine would silently drop the intact batches after it.
@@ -228,7 +229,7 @@ pub enum Error {
         "{} is corrupt at offset {offset}, and intact batches follow; raft-engine would drop them \
          with their entries and votes; if the node lost power before it had synced them, start it \
          once with raft-engine and retry; otherwise replace it with a new member",
-        file.display()
+        printable(file)
     )]
     Corrupt {
         /// The last file of a queue.
@@ -240,7 +241,8 @@ pub enum Error {
     #[error(
         "{} has a damaged last batch at offset {offset}; if the node crashed or lost power, start \
          it, stop it cleanly and retry; otherwise it has lost synced data, so replace it with a \
-         new member", file.display()
+         new member",
+        printable(file)
     )]
     LastBatchDamaged {
         /// The last file of a queue.
@@ -271,7 +273,7 @@ impl From<SourceError> for Error {
 }
 
 fn not_empty(dir: &Path) -> String {
-    let dir = dir.display().to_string();
+    let dir = printable(dir);
     let is_partial = dir.ends_with(PARTIAL);
     let why =
         if is_partial { ": an earlier import was interrupted; remove it and retry" } else { "" };
@@ -351,7 +353,7 @@ fn import_into(
     options: &ImportOptions,
     skipped: &mut dyn FnMut(u64, &[u8]),
 ) -> Result<Vec<Group>> {
-    let source = Source::open(from, &regions::config(&plan.from, options))?;
+    let source = Source::open(from, &regions::config(&plan.from, options)?)?;
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (mut copies, mut refused) = (Vec::new(), Vec::new());
     for id in source.groups() {

@@ -2,12 +2,14 @@
 
 use std::{
     collections::BTreeMap,
+    ffi::OsString,
     io::{self, Write},
     path::PathBuf,
     process::ExitCode,
 };
 
-use hardlog::MasterKey;
+use clap::{ArgGroup, ArgMatches, CommandFactory, FromArgMatches, Parser, error::ErrorKind};
+use hardlog::{MasterKey, internal::printable};
 use hardlog_import::{
     Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, check, convert_in_place,
     copy_regions, import_reporting, join_logs_with, revert,
@@ -22,88 +24,122 @@ use tracing_subscriber::{
 };
 
 const USAGE: &str = "\
-usage: hardlog-import FROM TO SPILL [options]
-       hardlog-import --logs FROM TO [options]
-       hardlog-import --regions FROM TO SPILL [options]
-       hardlog-import --in-place DIR SPILL [options]
-       hardlog-import --check (DIR SPILL)... [options]
-       hardlog-import --revert DIR [SPILL] [options]
+hardlog-import FROM TO SPILL [OPTIONS]
+       hardlog-import --logs FROM TO [OPTIONS]
+       hardlog-import --regions FROM TO SPILL [OPTIONS]
+       hardlog-import --in-place DIR SPILL [OPTIONS]
+       hardlog-import --check (DIR SPILL)... [OPTIONS]
+       hardlog-import --revert DIR [SPILL] [OPTIONS]
 
 SPILL is `--spill-dir DIR` if the node's configuration has a spill-dir, and otherwise
-`--no-spill-dir`. The newest data may be there, and nothing in the main directory shows that.
+`--no-spill-dir`. The newest data may be there, and nothing in the main directory shows that.";
 
-Copies each group of the raft-engine directory FROM into a separate log, TO/GROUP, and verifies
-it. TO must be missing or empty. Stop the node that owns FROM first; FROM is only read.
-
-With --logs, FROM contains one hardlog directory per group, named by the group's number, and TO
-becomes one directory for all groups, as with --together.
-
-With --regions, TO becomes a directory for hardlog-raft-engine, with every key-value and with
-entries of any type. --in-place does the same within DIR, and moves raft-engine's files to
-DIR/raft-engine-original; repeat it if it is interrupted. Their only options are the two
-sizes, --key-file and --compression, which is implied without a key.
-
---check changes no data, and says whether each DIR will convert and how much space they need
-together. It has the options of --in-place.
-
---revert turns DIR back into raft-engine's format, with its current data; repeat it if it is
-interrupted. It accepts the two sizes. An encrypted log needs --key-file and --plaintext.
-
-  --together          write one directory TO for all groups, with the group numbers as keys
-  --target-file-size SIZE, --purge-threshold SIZE
-                      the node's settings (default: 128MB and 10GB), for the size of the new files
-  --local-state KEY   key of TiKV's RaftLocalState of each group (default: R)
-  --hard-state KEY    key of raft-rs's HardState of each group; replaces --local-state
-  --members KEY       key of the encoded ConfState of each group, if it is in raft-engine
-  --voters 1,2,3      the voters of every group without a stored ConfState
-  --committed [GROUP:]INDEX:TERM,...
-                      the last committed entry of one or all groups that have compacted it;
-                      use 5:5 for TiKV regions that have committed nothing since a split
-
-The options above do not apply to --logs. These do:
-
-  --key-file FILE     encrypt TO with the master key in FILE
-  --compression       compress the entries in TO
-
-These apply only to --logs and --revert:
-
-  --source-key-file FILE
-                      a master key of the logs in FROM, other than that of --key-file; repeatable
-  --plaintext         allow copying encrypted logs into an unencrypted TO
-
+const EXIT_STATUS: &str = "\
 Exit status: 0 all groups were imported, 1 nothing was imported, 2 invalid arguments,
 3 some groups were skipped and are listed. --check exits with 1 if a DIR will not convert, or
-space may be short.
-";
+space may be short.";
+
+/// Copies each group of the raft-engine directory FROM into a separate log, TO/GROUP, and verifies
+/// it. TO must be missing or empty. Stop the node that owns FROM first; FROM is only read.
+#[derive(Parser)]
+#[command(override_usage = USAGE, after_help = EXIT_STATUS, arg_required_else_help = true)]
+#[command(group = ArgGroup::new("form"), group = ArgGroup::new("reads_logs").args(["logs", "revert"]))]
+struct Args {
+    #[arg(required = true, hide = true)]
+    dirs: Vec<PathBuf>,
+    /// FROM contains one hardlog directory per group, named by the group's number, and TO becomes
+    /// one directory for all groups, as with --together.
+    #[arg(long, group = "form")]
+    #[arg(conflicts_with_all = ["spill_dir", "no_spill_dir", "target_file_size", "purge_threshold"])]
+    logs: bool,
+    /// TO becomes a directory for hardlog-raft-engine, with every key-value and with entries of any
+    /// type.
+    #[arg(long, group = "form")]
+    regions: bool,
+    /// As --regions, but within DIR. raft-engine's files move to DIR/raft-engine-original. Repeat it
+    /// if it is interrupted.
+    #[arg(long, group = "form")]
+    in_place: bool,
+    /// Change no data, and say whether each DIR will convert and how much space they need together.
+    #[arg(long, group = "form")]
+    check: bool,
+    /// Turn DIR back into raft-engine's format, with its current data. Repeat it if it is
+    /// interrupted. An encrypted log needs --key-file and --plaintext.
+    #[arg(long, group = "form")]
+    revert: bool,
+    /// The node's spill-dir.
+    #[arg(long, value_name = "DIR")]
+    spill_dir: Vec<PathBuf>,
+    /// The node has no spill-dir.
+    #[arg(long, num_args = 0, default_missing_value = "true")]
+    no_spill_dir: Vec<bool>,
+    /// The node's setting (default: 128MB), for the size of the new files.
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    target_file_size: Option<u64>,
+    /// The node's setting (default: 10GB), for the size of the new files.
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    purge_threshold: Option<u64>,
+    /// Encrypt TO with the master key in FILE.
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Compress the entries in TO. --regions and --in-place do so anyway without a key.
+    #[arg(long)]
+    compression: bool,
+    /// With --logs or --revert, a master key of the source, other than that of --key-file;
+    /// repeatable.
+    #[arg(long, value_name = "FILE", requires = "reads_logs")]
+    source_key_file: Vec<PathBuf>,
+    /// With --logs or --revert, allow copying encrypted logs into an unencrypted TO.
+    #[arg(long, requires = "reads_logs")]
+    plaintext: bool,
+    /// Write one directory TO for all groups, with the group numbers as keys.
+    #[arg(long, conflicts_with = "form")]
+    together: bool,
+    /// The key of TiKV's RaftLocalState of each group (default: R).
+    #[arg(long, value_name = "KEY", conflicts_with = "form")]
+    local_state: Option<OsString>,
+    /// The key of raft-rs's HardState of each group; replaces --local-state.
+    #[arg(long, value_name = "KEY", conflicts_with = "form", overrides_with = "local_state")]
+    hard_state: Option<OsString>,
+    /// The key of the encoded ConfState of each group, if it is in raft-engine.
+    #[arg(long, value_name = "KEY", conflicts_with = "form")]
+    members: Option<OsString>,
+    /// The voters of every group without a stored ConfState.
+    #[arg(long, value_name = "1,2,3", conflicts_with = "form", value_delimiter = ',')]
+    voters: Vec<u64>,
+    /// The last committed entry of one or all groups that have compacted it; use 5:5 for TiKV
+    /// regions that have committed nothing since a split.
+    #[arg(long, value_name = "[GROUP:]INDEX:TERM,...", conflicts_with = "form")]
+    #[arg(value_delimiter = ',', value_parser = committed)]
+    committed: Vec<Committed>,
+}
 
 fn main() -> ExitCode {
-    let Some(mut command) = parse(std::env::args().skip(1)) else {
-        let _ = io::stderr().write_all(USAGE.as_bytes());
-        return ExitCode::from(2);
+    let matches = Args::command().try_get_matches().unwrap_or_else(|error| {
+        // The error quotes an argument, which a wildcard may have supplied.
+        Args::try_parse_from(std::env::args_os().map(printable)).err().unwrap_or(error).exit()
+    });
+    let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let sources = args
+        .sources(&matches)
+        .unwrap_or_else(|why| Args::command().error(ErrorKind::ValueValidation, why).exit());
+    let options = match args.options() {
+        Ok(options) => options,
+        Err(error) => return fail(&error),
     };
-    if let Some(dir) = command.dir_without_statement() {
-        let _ = writeln!(
-            io::stderr(),
-            "cannot read {dir}: its newest data may be in a spill-dir, and nothing there shows that; \
-             look up `spill-dir` in the node's configuration, and add `--spill-dir DIR` or \
-             `--no-spill-dir` after {dir}"
-        );
-        return ExitCode::from(2);
-    }
-    if let Err(error) = command.read_keys() {
-        return fail(&error);
-    }
-    let Command { form, plan, options, dirs, .. } = command;
-    log_conversion(if form == Form::Groups { LevelFilter::WARN } else { LevelFilter::INFO });
-    let result = match form {
-        Form::Groups => import_reporting(&plan, &options, &mut warn_skipped),
-        Form::Logs => join_logs_with(&plan.from, &plan.to, &options),
-        Form::Regions => {
-            return report(form, copy_regions(&plan.from, &plan.to, &options).map(Some));
+    log_conversion(if matches.contains_id("form") { LevelFilter::INFO } else { LevelFilter::WARN });
+    let (from, to) = (&args.dirs[0], &args.dirs[args.dirs.len() - 1]);
+    let result = match args {
+        Args { logs: true, .. } => join_logs_with(from, to, &options),
+        Args { regions: true, .. } => {
+            return report(&args, copy_regions(from, to, &options).map(Some));
         }
-        Form::InPlace => return report(form, convert_in_place(&plan.from, &options)),
-        Form::Revert => return report(form, revert(&plan.from, &options)),
-        Form::Check => return check_all(&dirs, options).unwrap_or(ExitCode::FAILURE),
+        Args { in_place: true, .. } => return report(&args, convert_in_place(from, &options)),
+        Args { revert: true, .. } => return report(&args, revert(from, &options)),
+        Args { check: true, .. } => {
+            return check_all(&sources, options).unwrap_or(ExitCode::FAILURE);
+        }
+        _ => import_reporting(&args.plan(), &options, &mut warn_skipped),
     };
     // A failure to print does not change the outcome of the import.
     match result {
@@ -129,18 +165,22 @@ fn log_conversion(level: LevelFilter) {
 }
 
 /// Prints the result of a conversion for `hardlog-raft-engine`.
-fn report(form: Form, result: Result<Option<Summary>, Error>) -> ExitCode {
+fn report(args: &Args, result: Result<Option<Summary>, Error>) -> ExitCode {
     let _ = match result {
         Ok(Some(Summary { region_count, entry_count, key_count, .. })) => writeln!(
             io::stdout(),
             "{region_count} regions, {entry_count} entries and {key_count} keys copied and verified"
         ),
-        Ok(None) if form == Form::Revert => {
+        Ok(None) if args.revert => {
             writeln!(io::stdout(), "the directory already has raft-engine's format")
         }
         Ok(None) => writeln!(io::stdout(), "the directory is already converted"),
         Err(error) => {
-            let _ = writeln!(io::stderr(), "{error}\nremove the cause, and repeat the command");
+            let _ = writeln!(
+                io::stderr(),
+                "{}\nremove the cause, and repeat the command",
+                printable(error.to_string())
+            );
             return ExitCode::FAILURE;
         }
     };
@@ -148,13 +188,14 @@ fn report(form: Form, result: Result<Option<Summary>, Error>) -> ExitCode {
 }
 
 /// Prints the forecast for each directory, and then the space for each volume.
-fn check_all(dirs: &[Operand], mut options: ImportOptions) -> io::Result<ExitCode> {
+fn check_all(sources: &[Source<'_>], mut options: ImportOptions) -> io::Result<ExitCode> {
     let mut out = io::stdout();
     let mut will_convert = true;
-    let mut volumes = BTreeMap::<_, Vec<(&str, Forecast)>>::new();
-    for Operand { dir, spill_dir } in dirs {
-        options.spill_dir = spill_dir.clone().flatten();
-        match check(dir.as_ref(), &options) {
+    let mut volumes = BTreeMap::<_, Vec<(String, Forecast)>>::new();
+    for (path, spill_dir) in sources {
+        let dir = printable(path);
+        options.spill_dir = spill_dir.cloned();
+        match check(path, &options) {
             Ok(None) => writeln!(out, "{dir}: already converted")?,
             Ok(Some(forecast)) => {
                 let Summary { region_count, entry_count, key_count, .. } = forecast.summary;
@@ -164,18 +205,18 @@ fn check_all(dirs: &[Operand], mut options: ImportOptions) -> io::Result<ExitCod
                      be converted"
                 )?;
                 if let Some(gap) = &forecast.gap {
-                    writeln!(out, "{dir}: warning: {gap}")?;
+                    writeln!(out, "{dir}: warning: {}", printable(gap.to_string()))?;
                 }
                 volumes.entry(forecast.volume).or_default().push((dir, forecast));
             }
             Err(error) => {
                 will_convert = false;
-                writeln!(out, "{dir}: will not convert: {error}")?;
+                writeln!(out, "{dir}: will not convert: {}", printable(error.to_string()))?;
             }
         }
     }
     for members in volumes.values() {
-        let names: Vec<_> = members.iter().map(|(dir, _)| *dir).collect();
+        let names: Vec<_> = members.iter().map(|(dir, _)| dir.as_str()).collect();
         // All but the last conversion may have room to keep their dead files, and any may be last.
         let taken_len: u64 = members.iter().map(|(_, forecast)| forecast.taken_len).sum();
         let dead_lens = members.iter().map(|(_, it)| it.taken_len.saturating_sub(it.needed_len));
@@ -195,160 +236,89 @@ fn check_all(dirs: &[Operand], mut options: ImportOptions) -> io::Result<ExitCod
 }
 
 fn fail(error: &dyn std::error::Error) -> ExitCode {
-    let _ = writeln!(io::stderr(), "{error}\nnothing was imported");
+    // A refusal has a line for each group.
+    for line in error.to_string().lines().chain(["nothing was imported"]) {
+        let _ = writeln!(io::stderr(), "{}", printable(line));
+    }
     ExitCode::FAILURE
 }
 
-/// The forms of the command, in the order of the usage text.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
-    Groups,
-    Logs,
-    Regions,
-    InPlace,
-    Check,
-    Revert,
-}
+/// A directory to read, and its spill-dir.
+type Source<'a> = (&'a PathBuf, Option<&'a PathBuf>);
 
-impl Form {
-    fn of(first_arg: &str) -> Self {
-        match first_arg {
-            "--logs" => Self::Logs,
-            "--regions" => Self::Regions,
-            "--in-place" => Self::InPlace,
-            "--check" => Self::Check,
-            "--revert" => Self::Revert,
-            _ => Self::Groups,
+impl Args {
+    /// Checks the number of directories, and pairs those to read with their spill-dirs.
+    fn sources(&self, matches: &ArgMatches) -> Result<Vec<Source<'_>>, String> {
+        let dir_count = if self.in_place || self.revert { 1 } else { 2 };
+        if !self.check && self.dirs.len() != dir_count {
+            return Err(format!(
+                "expected {}",
+                if dir_count == 1 { "one DIR" } else { "FROM and TO" }
+            ));
         }
-    }
-}
-
-/// A directory on the command line.
-struct Operand {
-    dir: String,
-    /// The statement about its `spill-dir`, if there is one.
-    spill_dir: Option<Option<PathBuf>>,
-}
-
-/// The parsed command line.
-struct Command {
-    form: Form,
-    plan: Plan,
-    options: ImportOptions,
-    dirs: Vec<Operand>,
-    key_file: Option<String>,
-    source_key_files: Vec<String>,
-}
-
-impl Command {
-    /// Returns the raft-engine directory if neither `--spill-dir` nor `--no-spill-dir` is given.
-    fn dir_without_statement(&self) -> Option<&str> {
-        let sources = match self.form {
-            Form::Check => &self.dirs[..],
-            Form::Groups | Form::Regions | Form::InPlace => &self.dirs[..1],
+        let positions = |id| matches.indices_of(id).into_iter().flatten();
+        let named = positions("spill_dir").zip(self.spill_dir.iter().map(Some));
+        // With --check, a statement belongs to the directory before it.
+        let mut statements = vec![Vec::new(); if self.check { self.dirs.len() } else { 1 }];
+        for (at, spill_dir) in named.chain(positions("no_spill_dir").map(|at| (at, None))) {
+            let before =
+                if self.check { positions("dirs").filter(|dir| *dir < at).count() } else { 1 };
+            statements[before.checked_sub(1).ok_or("SPILL must follow its DIR")?].push(spill_dir);
+        }
+        let pairs = self.dirs.iter().zip(statements).map(|(dir, stated)| match stated[..] {
+            [spill_dir] => Ok((dir, spill_dir)),
             // These read logs, which are complete without one.
-            Form::Logs | Form::Revert => &[],
-        };
-        sources.iter().find(|source| source.spill_dir.is_none()).map(|source| &*source.dir)
+            [] if self.logs || self.revert => Ok((dir, None)),
+            _ => Err(format!(
+                "cannot read {0}: its newest data may be in a spill-dir, and nothing there shows that; \
+                 look up `spill-dir` in the node's configuration, and put either `--spill-dir DIR` or \
+                 `--no-spill-dir` after {0}",
+                printable(dir)
+            )),
+        });
+        pairs.collect()
     }
 
-    /// Reads the key files into `options`.
-    fn read_keys(&mut self) -> hardlog::Result<()> {
-        self.options.key = self.key_file.as_ref().map(MasterKey::from_file).transpose()?;
-        let source_keys = self.source_key_files.iter().map(MasterKey::from_file);
-        self.options.source_keys = source_keys.collect::<hardlog::Result<_>>()?;
-        Ok(())
+    /// Reads the key files.
+    fn options(&self) -> hardlog::Result<ImportOptions> {
+        let mut options = ImportOptions::new(self.spill_dir.first().cloned());
+        options.key = self.key_file.as_ref().map(MasterKey::from_file).transpose()?;
+        let source_keys = self.source_key_file.iter().map(MasterKey::from_file);
+        options.source_keys = source_keys.collect::<hardlog::Result<_>>()?;
+        options.target_file_size = self.target_file_size;
+        options.purge_threshold = self.purge_threshold;
+        options.compression = self.compression;
+        options.plaintext = self.plaintext;
+        options.together = self.together;
+        options.committed.clone_from(&self.committed);
+        Ok(options)
     }
-}
 
-fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
-    let mut args = args.peekable();
-    let form = Form::of(args.peek()?);
-    args.next_if(|_| form != Form::Groups);
-    let logs = form == Form::Logs;
-    let reads_logs = logs || form == Form::Revert;
-    let (mut key_file, mut source_key_files) = (None, Vec::new());
-    let mut plan = Plan {
-        from: PathBuf::new(),
-        to: PathBuf::new(),
-        state: StateKey::default(),
-        members_key: None,
-        voters: Vec::new(),
-    };
-    let mut options = ImportOptions::new(None);
-    let mut dirs = Vec::<Operand>::new();
-    let mut spill_dir = None;
-    while let Some(arg) = args.next() {
-        match arg.as_str() {
-            "--key-file" if key_file.is_none() => key_file = Some(args.next()?),
-            "--compression" => options.compression = true,
-            "--source-key-file" if reads_logs => source_key_files.push(args.next()?),
-            "--plaintext" if reads_logs => options.plaintext = true,
-            "--spill-dir" | "--no-spill-dir" if !logs => {
-                let slot = match form {
-                    Form::Check => &mut dirs.last_mut()?.spill_dir,
-                    _ => &mut spill_dir,
-                };
-                let stated = spill_statement(&arg, &mut args)?;
-                slot.replace(stated).is_none().then_some(())?;
-            }
-            "--target-file-size" if !logs => options.target_file_size = Some(size(&args.next()?)?),
-            "--purge-threshold" if !logs => options.purge_threshold = Some(size(&args.next()?)?),
-            _ if form != Form::Groups && arg.starts_with("--") => return None,
-            "--local-state" => plan.state = StateKey::Local(args.next()?.into_bytes()),
-            "--hard-state" => plan.state = StateKey::Bare(args.next()?.into_bytes()),
-            "--members" => plan.members_key = Some(args.next()?.into_bytes()),
-            "--voters" => {
-                let voters = args.next()?;
-                plan.voters = voters.split(',').map(|id| id.parse().ok()).collect::<Option<_>>()?;
-            }
-            "--together" => options.together = true,
-            "--committed" => {
-                let value = args.next()?;
-                options
-                    .committed
-                    .extend(value.split(',').map(committed).collect::<Option<Vec<_>>>()?);
-            }
-            _ if arg.starts_with("--") => return None,
-            _ => dirs.push(Operand { dir: arg, spill_dir: None }),
+    fn plan(&self) -> Plan {
+        let key = |name: &Option<OsString>| name.clone().map(OsString::into_encoded_bytes);
+        let state = key(&self.hard_state).map(StateKey::Bare);
+        Plan {
+            from: self.dirs[0].clone(),
+            to: self.dirs[1].clone(),
+            state: state.or(key(&self.local_state).map(StateKey::Local)).unwrap_or_default(),
+            members_key: key(&self.members),
+            voters: self.voters.clone(),
         }
-    }
-    match (form, &dirs[..]) {
-        (Form::Check, [_, ..]) => {}
-        (Form::InPlace | Form::Revert, [only]) => plan.from.push(&only.dir),
-        (Form::Groups | Form::Logs | Form::Regions, [from, to]) => {
-            plan.from.push(&from.dir);
-            plan.to.push(&to.dir);
-        }
-        _ => return None,
-    }
-    if let Some(stated) = spill_dir {
-        options.spill_dir.clone_from(&stated);
-        dirs[0].spill_dir = Some(stated);
-    }
-    Some(Command { form, plan, options, dirs, key_file, source_key_files })
-}
-
-/// Parses `--no-spill-dir`, or `--spill-dir` and its value. An empty one may be an unset variable.
-fn spill_statement(flag: &str, args: &mut impl Iterator<Item = String>) -> Option<Option<PathBuf>> {
-    match flag {
-        "--no-spill-dir" => Some(None),
-        _ => args.next().filter(|dir| !dir.is_empty()).map(|dir| Some(dir.into())),
     }
 }
 
 /// Parses a positive size in the notation of raft-engine's configuration.
-fn size(value: &str) -> Option<u64> {
-    value.parse().ok().map(|ReadableSize(len)| len).filter(|len| *len > 0)
+fn size(value: &str) -> Result<u64, &'static str> {
+    let len = value.parse().ok().map(|ReadableSize(len)| len);
+    len.filter(|len| *len > 0).ok_or("expected a size above zero, such as 128MB")
 }
 
-/// Parses `INDEX:TERM` or `GROUP:INDEX:TERM`.
-fn committed(value: &str) -> Option<Committed> {
-    let numbers: Vec<u64> = value.split(':').map(|n| n.parse().ok()).collect::<Option<_>>()?;
-    match numbers[..] {
-        [index, term] => Some(Committed { group: None, index, term }),
-        [group, index, term] => Some(Committed { group: Some(group), index, term }),
-        _ => None,
+fn committed(value: &str) -> Result<Committed, &'static str> {
+    let numbers: Option<Vec<u64>> = value.split(':').map(|n| n.parse().ok()).collect();
+    match numbers.as_deref() {
+        Some(&[index, term]) => Ok(Committed { group: None, index, term }),
+        Some(&[group, index, term]) => Ok(Committed { group: Some(group), index, term }),
+        _ => Err("expected INDEX:TERM or GROUP:INDEX:TERM"),
     }
 }
 

@@ -21,7 +21,7 @@ pub fn copy_regions(from: &Path, to: &Path, options: &ImportOptions) -> Result<S
     let sources: Vec<&Path> = [from].into_iter().chain(options.spill_dir.as_deref()).collect();
     with_partial_dir(to, &sources, |partial| {
         create_log_dir(partial, to)?;
-        let copied = convert::copy(&config(from, options), partial, partial, &target(to, options));
+        let copied = convert::copy(&config(from, options)?, partial, partial, &target(options));
         let summary = copied.map_err(Error::Conversion)?;
         convert::guard(partial).map_err(Error::Conversion)?;
         publish(partial, to).map(|()| summary)
@@ -34,8 +34,8 @@ pub fn copy_regions(from: &Path, to: &Path, options: &ImportOptions) -> Result<S
 /// # Errors
 /// `NoSource`; `Conversion`, after which the call can be repeated.
 pub fn convert_in_place(dir: &Path, options: &ImportOptions) -> Result<Option<Summary>> {
-    let summary = convert::in_place(&config(dir, options), &target(dir, options))
-        .map_err(Error::Conversion)?;
+    let summary =
+        convert::in_place(&config(dir, options)?, &target(options)).map_err(Error::Conversion)?;
     match inspect::list_files(&DiskFs::new(dir)) {
         Err(hardlog::Error::NotALog { .. }) => Err(Error::NoSource(dir.to_owned())),
         _ => Ok(summary),
@@ -48,7 +48,7 @@ pub fn convert_in_place(dir: &Path, options: &ImportOptions) -> Result<Option<Su
 /// # Errors
 /// `Conversion` if it would fail for another reason than the space in `dir`.
 pub fn check(dir: &Path, options: &ImportOptions) -> Result<Option<Forecast>> {
-    convert::check(&config(dir, options), &target(dir, options)).map_err(Error::Conversion)
+    convert::check(&config(dir, options)?, &target(options)).map_err(Error::Conversion)
 }
 
 /// Replaces the log of `hardlog-raft-engine` in `dir` with files of raft-engine that hold its current
@@ -71,7 +71,7 @@ pub fn revert_stepwise(
     options: &ImportOptions,
     step: &mut dyn FnMut() -> io::Result<()>,
 ) -> Result<Option<Summary>> {
-    let config = config(dir, options);
+    let config = config(dir, options)?;
     // An encrypted log does not open without its key.
     let keys = options.key.iter().chain(&options.source_keys).filter(|_| options.plaintext);
     // Compression would change the mode of a plain log, even if the revert then fails.
@@ -95,20 +95,27 @@ pub fn revert_stepwise(
 }
 
 /// The configuration with which raft-engine has written `dir`.
-pub(crate) fn config(dir: &Path, options: &ImportOptions) -> Config {
-    let text = |path: &Path| path.to_string_lossy().into_owned();
+pub(crate) fn config(dir: &Path, options: &ImportOptions) -> Result<Config> {
+    let text = |path: &Path| {
+        let why = "raft-engine takes only paths in UTF-8; rename the directory";
+        let source = std::io::Error::new(std::io::ErrorKind::InvalidFilename, why);
+        path.to_str().map(str::to_owned).ok_or(Error::Io { path: path.to_owned(), source })
+    };
+    let spill_dir = options.spill_dir.as_deref().map(text).transpose()?;
+    Ok(Config { dir: text(dir)?, spill_dir, ..sizes(options) })
+}
+
+fn sizes(options: &ImportOptions) -> Config {
     let default = Config::default();
     Config {
-        dir: text(dir),
-        spill_dir: options.spill_dir.as_deref().map(text),
         target_file_size: options.target_file_size.map_or(default.target_file_size, ReadableSize),
         purge_threshold: options.purge_threshold.map_or(default.purge_threshold, ReadableSize),
         ..default
     }
 }
 
-fn target(dir: &Path, options: &ImportOptions) -> Options {
+fn target(options: &ImportOptions) -> Options {
     // raft-engine compresses by default. With encryption, the lengths would reveal something.
     let compresses = options.compression || options.key.is_none();
-    config(dir, options).to_options().compression(compresses).keys(options.key.clone())
+    sizes(options).to_options().compression(compresses).keys(options.key.clone())
 }

@@ -16,6 +16,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::{ArgGroup, Parser};
+use hardlog::internal::printable;
 use hardlog_raft::internal::sim::{
     artifacts,
     campaign::{Campaign, CampaignSummary, run_caught},
@@ -23,77 +25,42 @@ use hardlog_raft::internal::sim::{
     play::{Misuse, Outcome, RunOptions},
 };
 
-const USAGE: &str =
-    "usage: sim --seeds A..B [--minutes M] [--threads T] [--out DIR] [--bug NAME | --wrong NAME]
-       sim --seed N [--text] [--trace FILE] [--out DIR] [--bug NAME | --wrong NAME]
-
---seeds    run the seeds from A up to but excluding B
---minutes  start no new seed after this many minutes
---threads  number of worker threads (default 2)
---seed     run one seed
---text     print the text trace of that seed
---trace    write the structured trace of that seed to a file (see lab/README.md)
---out      directory for a failed run's trace, timeline and logs (default sim-failure)
---bug      plant a bug in the Raft core or the log; --bug list prints the names
---wrong    misuse the Raft core on purpose; --wrong list prints the names";
-
-/// The command-line arguments.
+/// Runs the cluster simulator.
+#[derive(Parser)]
+#[command(name = "sim", args_override_self = true, group = ArgGroup::new("run").required(true))]
 struct Args {
-    seeds: Range<u64>,
-    one: bool,
+    /// Run the seeds from A up to but excluding B.
+    #[arg(long, value_name = "A..B", value_parser = seeds, group = "run")]
+    seeds: Option<Range<u64>>,
+    /// Start no new seed after this many minutes.
+    #[arg(long)]
     minutes: Option<u64>,
+    /// The number of worker threads.
+    #[arg(long, default_value_t = 2)]
     threads: usize,
+    /// Run one seed.
+    #[arg(long, group = "run")]
+    seed: Option<u64>,
+    /// Print the text trace of that seed.
+    #[arg(long)]
     text: bool,
+    /// Write the structured trace of that seed to a file (see lab/README.md).
+    #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
     trace: Option<PathBuf>,
+    /// The directory for a failed run's trace, timeline and logs.
+    #[arg(long, value_name = "DIR", default_value = "sim-failure")]
     out: PathBuf,
+    /// Plant a bug in the Raft core or the log; `--bug list` prints the names.
+    #[arg(long, value_name = "NAME", value_parser = |name: &str| named(&Bug::ALL, name))]
     bug: Option<(&'static str, Bug)>,
+    /// Misuse the Raft core on purpose; `--wrong list` prints the names.
+    #[arg(long, value_name = "NAME", value_parser = |name: &str| named(&Misuse::ALL, name))]
     wrong: Option<(&'static str, Misuse)>,
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
-    let mut args = Args {
-        seeds: 0..0,
-        one: false,
-        minutes: None,
-        threads: 2,
-        text: false,
-        trace: None,
-        out: PathBuf::from("sim-failure"),
-        bug: None,
-        wrong: None,
-    };
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
-        let number = |text: &str| text.parse::<u64>().map_err(|e| format!("{text}: {e}"));
-        match word.as_str() {
-            "--seeds" => {
-                let text = value()?;
-                let (from, to) = text
-                    .split_once("..")
-                    .ok_or(format!("{text} is not a range of the form A..B"))?;
-                args.seeds = number(from)?..number(to)?;
-            }
-            "--seed" => {
-                let seed = number(&value()?)?;
-                (args.seeds, args.one) = (seed..seed + 1, true);
-            }
-            "--minutes" => args.minutes = Some(number(&value()?)?),
-            "--threads" => args.threads = usize::try_from(number(&value()?)?).unwrap_or(1),
-            "--text" => args.text = true,
-            "--trace" => args.trace = Some(PathBuf::from(value()?)),
-            "--out" => args.out = PathBuf::from(value()?),
-            "--bug" => args.bug = Some(named(&Bug::ALL, &value()?)?),
-            "--wrong" => args.wrong = Some(named(&Misuse::ALL, &value()?)?),
-            other => return Err(format!("unknown option {other}")),
-        }
-    }
-    if args.seeds.is_empty() {
-        return Err("no seeds to run: pass --seed N or a non-empty --seeds A..B".to_owned());
-    }
-    if args.trace.is_some() && !args.one {
-        return Err("--trace records a single run and requires --seed".to_owned());
-    }
-    Ok(args)
+fn seeds(text: &str) -> Result<Range<u64>, &'static str> {
+    let range = text.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
+    range.filter(|range| !range.is_empty()).ok_or("expected A..B, with A below B")
 }
 
 fn named<T: Copy>(all: &[(&'static str, T)], name: &str) -> Result<(&'static str, T), String> {
@@ -104,22 +71,15 @@ fn named<T: Copy>(all: &[(&'static str, T)], name: &str) -> Result<(&'static str
 
 #[expect(clippy::print_stdout, reason = "this program reports on stdout")]
 fn main() -> ExitCode {
-    let args = match parse(std::env::args().skip(1)) {
-        Ok(args) => args,
-        Err(what) => {
-            println!("{what}\n\n{USAGE}");
-            return ExitCode::from(2);
-        }
-    };
+    let args = Args::parse();
     let (bug, wrong) = (args.bug.map(|(_, bug)| bug), args.wrong.map(|(_, wrong)| wrong));
     let options = RunOptions { bug, wrong, ..RunOptions::default() };
-    if args.one {
-        let outcome =
-            run_caught(args.seeds.start, &RunOptions { text: true, events: true, ..options });
+    if let Some(seed) = args.seed {
+        let outcome = run_caught(seed, &RunOptions { text: true, events: true, ..options });
         if let Some(path) = &args.trace
             && let Err(error) = fs::write(path, &outcome.events)
         {
-            println!("{}: {error}", path.display());
+            println!("{}: {error}", printable(path));
             return ExitCode::FAILURE;
         }
         if args.text {
@@ -127,7 +87,8 @@ fn main() -> ExitCode {
         }
         return report(&args, &outcome);
     }
-    let campaign = Campaign::new(args.seeds.clone(), args.threads, options.clone());
+    let campaign =
+        Campaign::new(args.seeds.clone().unwrap_or_default(), args.threads, options.clone());
     let began = Instant::now();
     let summary = watch(&campaign, args.minutes, began);
     let minutes = began.elapsed().as_secs_f64() / 60.0;
@@ -196,7 +157,7 @@ fn report(args: &Args, outcome: &Outcome) -> ExitCode {
     let dir = args.out.join(format!("seed-{}", outcome.seed));
     match write_out(&dir, outcome) {
         Ok(summary) => print!("{summary}"),
-        Err(error) => println!("failed to save the run to {}: {error}", dir.display()),
+        Err(error) => println!("failed to save the run to {}: {error}", printable(&dir)),
     }
     ExitCode::FAILURE
 }

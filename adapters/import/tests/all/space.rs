@@ -144,7 +144,7 @@ fn a_check_reads_every_entry_and_changes_nothing() {
         ("damaged --no-spill-dir sound --no-spill-dir", 1, "entry 0 of region 1 is damaged"),
         ("sound --no-spill-dir missing --no-spill-dir", 1, "missing: will not convert"),
         ("sound --spill-dir sound", 1, "the same number"),
-        ("", 2, "usage"),
+        ("", 2, "Usage"),
     ];
     for (args, expected_code, part) in cases {
         let (code, text) = run_program(home, &format!("--check {args}"));

@@ -188,6 +188,23 @@ fn an_abandoned_attempt_does_not_conceal_that_the_spill_dir_was_forgotten() {
 }
 
 #[test]
+fn a_path_that_is_not_utf_8_is_taken_unless_raft_engine_needs_it() {
+    use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
+
+    let home = temp_dir();
+    write_source(home.path());
+    let name = OsStr::from_bytes(b"donn\xe9es\x1b");
+    let run = |words: &str| {
+        let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
+        program.args(words.split(' ')).arg(name).current_dir(&home).output().unwrap()
+    };
+    assert!(run("--regions raft --spill-dir spill").status.success());
+    assert!(home.path().join(name).is_dir());
+    let refusal = String::from_utf8(run("--in-place --no-spill-dir").stderr).unwrap();
+    assert!(refusal.contains("es\\u{1b}: raft-engine takes only paths in UTF-8"), "{refusal}");
+}
+
+#[test]
 fn raft_engine_is_not_read_without_a_statement_about_its_spill_dir() {
     let home = temp_dir();
     let home = home.path();

@@ -1,11 +1,12 @@
 //! The `hardlog-resolve` program, which applies an operator's decision about damaged regions.
 
 use std::{
+    ffi::OsString,
     io::{self, Write},
     process::ExitCode,
 };
 
-use hardlog::MasterKey;
+use hardlog::{MasterKey, internal::printable};
 use hardlog_raft_engine::{Config, Engine, Resolution};
 
 const USAGE: &str = "\
@@ -25,28 +26,28 @@ Exit status: 0 the directory opens, 1 it does not, 2 invalid arguments.
 ";
 
 fn main() -> ExitCode {
-    let Some(command) = parse(std::env::args().skip(1)) else {
+    let Some(command) = parse(std::env::args_os().skip(1)) else {
         let _ = io::stderr().write_all(USAGE.as_bytes());
         return ExitCode::from(2);
     };
     let Err(error) = run(command) else { return ExitCode::SUCCESS };
-    let _ = writeln!(io::stderr(), "{error}");
+    let _ = writeln!(io::stderr(), "{}", printable(error.to_string()));
     ExitCode::FAILURE
 }
 
 struct Command {
-    dir: String,
+    dir: OsString,
     resolution: Resolution,
-    key_file: Option<String>,
+    key_file: Option<OsString>,
 }
 
-fn parse(mut args: impl Iterator<Item = String>) -> Option<Command> {
-    let dir = args.next().filter(|dir| !dir.starts_with('-'))?;
+fn parse(mut args: impl Iterator<Item = OsString>) -> Option<Command> {
+    let dir = args.next().filter(|dir| !dir.as_encoded_bytes().starts_with(b"-"))?;
     let mut command = Command { dir, resolution: Resolution::default(), key_file: None };
     while let Some(arg) = args.next() {
-        match arg.as_str() {
+        match arg.to_str()? {
             "--discard" => {
-                for id in args.next()?.split(',') {
+                for id in args.next()?.to_str()?.split(',') {
                     command.resolution.discard.push(id.parse().ok()?);
                 }
             }
@@ -59,7 +60,10 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Command> {
 }
 
 fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
-    let config = Config { dir: command.dir, ..Config::default() };
+    let dir = command.dir.into_string().map_err(|dir| {
+        format!("cannot open {}: the engine takes only paths in UTF-8; rename it", dir.display())
+    })?;
+    let config = Config { dir, ..Config::default() };
     let options = config.to_options().keys(command.key_file.map(MasterKey::from_file).transpose()?);
     // The node's own configuration decides whether the directory becomes a compressed one.
     Engine::resolve(config, options.compression(false), &command.resolution)?;
