@@ -46,11 +46,11 @@ struct Settings {
 fn main() -> Result<()> {
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
     let mut settings = Settings { dir, slice: Duration::from_millis(20) };
-    for word in std::env::args().skip(1) {
-        match word.as_str() {
+    for word in std::env::args_os().skip(1) {
+        match &*word.to_string_lossy() {
             "--bench" => {}
             "--quick" => settings.slice = Duration::from_millis(2),
-            dir if !dir.starts_with('-') => settings.dir = PathBuf::from(dir),
+            dir if !dir.starts_with('-') => settings.dir = PathBuf::from(&word),
             _ => return Err(USAGE.into()),
         }
     }

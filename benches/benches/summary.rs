@@ -11,11 +11,12 @@ use std::{
     time::Duration,
 };
 
+use hardlog::internal::printable;
 use hardlog_benches::{
     detail,
     summary::{
         self,
-        args::{self, Command, USAGE},
+        args::{self, Args, Command},
         disk::Disk,
     },
 };
@@ -27,39 +28,26 @@ use signal_hook::{
 /// The directories to measure by default. The first that is on a disk is chosen.
 const DEFAULT_DIRS: [&str; 3] =
     [env!("CARGO_TARGET_TMPDIR"), env!("CARGO_MANIFEST_DIR"), "/var/tmp"];
-const EXIT_USAGE: u8 = 2;
 const EXIT_INTERRUPTED: u8 = 130;
 
 fn main() -> ExitCode {
-    let args = env::args_os().skip(1).filter(|arg| arg != "--bench").map(|arg| arg.into_string());
-    let Ok(args) = args.collect::<Result<Vec<String>, _>>() else {
-        return usage_error("an argument is not valid UTF-8");
-    };
-    let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    if let Some(code) = detail::child(&words) {
+    if let Some(code) = detail::child() {
         return code;
     }
     // Cargo runs a benchmark in its package's directory, but leaves the shell's `PWD` alone.
     let base = PathBuf::from(env::var_os("PWD").unwrap_or_default());
-    let result = match args::parse(&words) {
-        Ok(Command::Help) => writeln!(io::stdout(), "{USAGE}"),
-        Ok(Command::Detail(words)) => return detail::main(&words, &base, default_dir()),
-        Ok(Command::Summary { dir, time }) => {
+    let result = match args::parse() {
+        Command::Detail(args) => return detail::main(*args, &base, default_dir()),
+        Command::Summary(Args { dir, time, .. }) => {
             measure(&dir.map_or_else(|| default_dir().to_owned(), |dir| base.join(dir)), time)
         }
-        Err(why) => return usage_error(&why),
     };
     let Err(error) = result else { return ExitCode::SUCCESS };
-    eprintln!("error: {error}");
+    eprintln!("error: {}", printable(error.to_string()));
     if error.kind() == io::ErrorKind::Interrupted {
         return ExitCode::from(EXIT_INTERRUPTED);
     }
     ExitCode::FAILURE
-}
-
-fn usage_error(why: &str) -> ExitCode {
-    eprintln!("error: {why}\n\n{USAGE}");
-    ExitCode::from(EXIT_USAGE)
 }
 
 fn default_dir() -> &'static Path {

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::stats::Samples;
+use crate::{cli::Parsed, stats::Samples};
 
 /// How requests arrive at a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,10 +17,10 @@ pub enum Pace {
     Every(Duration),
 }
 
-/// Parses a share of a store's maximum rate, such as `0.5`.
-#[must_use]
-pub fn parse_load(share: &str) -> Option<f64> {
-    share.parse().ok().filter(|share| (0.01..=1.0).contains(share))
+/// Parses the value of `--load`.
+pub fn parse_load(share: &str) -> Parsed<f64> {
+    let share = share.parse().ok().filter(|share| (0.01..=1.0).contains(share));
+    share.ok_or_else(|| "expected a share from 0.01 to 1".to_owned())
 }
 
 /// The requests of one thread.

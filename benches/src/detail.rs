@@ -10,11 +10,13 @@ use std::{
     process::ExitCode,
 };
 
+use hardlog::internal::printable;
+
 use crate::{
-    cli::exit_code,
+    cli::{self, Parsed},
     data::PAYLOAD,
     measure::{
-        self, Plan, State, buffered,
+        Plan, PlanArgs, State, buffered,
         open::opened,
         read::reads,
         sealed::{self, Fill},
@@ -24,7 +26,7 @@ use crate::{
     shape::{SHAPES, Shape},
     store::{HARDLOG, Result},
     summary::disk::check_writable,
-    sustained::{self, Run, settings},
+    sustained::{self, Run, settings::Selection},
     table::Figure,
 };
 
@@ -40,75 +42,56 @@ const GROUPS: [Group; 6] = [
     ("sustained", sustained_readys),
 ];
 
-/// Runs the child process that `words` asks for, or returns `None` if they do not ask for one.
+/// Runs every measurement, with fixed durations.
+///
+/// docs/benchmarking.md describes them. A missed target is marked MISS, and is not an error. The
+/// default of --prefill is 32.
+#[derive(Debug, clap::Parser)]
+#[command(override_usage = "cargo bench -- --detail [DIR] [OPTIONS]", args_override_self = true)]
+pub struct Args {
+    /// A directory on the disk to measure (default: under target).
+    dir: Option<PathBuf>,
+    /// Run one group: growing, steady, threads, buffered, sealed or sustained; may be repeated.
+    #[arg(long, value_name = "GROUP", value_parser = group)]
+    only: Vec<Group>,
+    /// Use smaller sizes, shorter runs and three rounds.
+    #[arg(long)]
+    quick: bool,
+    #[command(flatten)]
+    plan: PlanArgs,
+    #[command(flatten)]
+    sustained: Selection,
+}
+
+fn group(name: &str) -> Parsed<Group> {
+    cli::named(&GROUPS, |group| group.0, if name == "readys" { "sustained" } else { name })
+}
+
+/// Runs the child process that the arguments ask for, or returns `None` if they do not ask for one.
 ///
 /// Some measurements start the current executable again, so every program that calls [`main`] must
 /// try this first.
 #[must_use]
-pub fn child(words: &[&str]) -> Option<ExitCode> {
-    sealed::child(words, &[HARDLOG]).map(exit_code)
+pub fn child() -> Option<ExitCode> {
+    cli::child(|words, dir| sealed::child(words, dir, &[HARDLOG]))
 }
 
-/// Runs the measurements that the command line `words` selects. A relative directory is resolved
-/// against `base`. `default_dir` is measured if there is none.
+/// Runs the measurements that `args` select. A relative directory is resolved against `base`.
+/// `default_dir` is measured if there is none.
 #[must_use]
-pub fn main(words: &[&str], base: &Path, default_dir: &Path) -> ExitCode {
-    let Some((mut plan, groups)) = parse(words, default_dir) else { return usage() };
-    plan.dir = base.join(&plan.dir);
-    exit_code(run(&plan, &groups))
-}
-
-fn usage() -> ExitCode {
-    eprintln!(
-        "usage: cargo bench -- --detail [DIR] [OPTION]...
-
-  --only GROUP      run one group of measurements; may be repeated
-  --quick           use smaller sizes, shorter runs and three rounds
-{}
-
-groups: {}
-docs/benchmarking.md describes them. A missed target is marked MISS, and is not an error.
-The default of --prefill is 32, and the default sizes are {}.
-
-{}",
-        measure::USAGE,
-        GROUPS.map(|(name, _)| name).join(", "),
-        SHAPES.map(Shape::word).join(", "),
-        settings::USAGE,
-    );
-    ExitCode::from(2)
-}
-
-fn parse(words: &[&str], default_dir: &Path) -> Option<(Plan, Vec<Group>)> {
-    let mut plan = Plan::new(default_dir);
-    let mut only = Vec::new();
-    let mut words = words.iter();
-    while let Some(&word) = words.next() {
-        match word {
-            "--quick" => {
-                plan.quick = true;
-                plan.timing.rounds = Some(3);
-                plan.sustained.shorten();
-            }
-            "--only" => {
-                let name = match *words.next()? {
-                    "readys" => "sustained",
-                    name => name,
-                };
-                only.push(*GROUPS.iter().find(|group| group.0 == name)?);
-            }
-            dir if !dir.starts_with('-') => plan.dir = PathBuf::from(dir),
-            option => {
-                let value = words.next()?;
-                // Some options apply to both, so neither call may be skipped.
-                plan.set(option, value).or(plan.sustained.set(option, value))?;
-            }
-        }
+pub fn main(args: Args, base: &Path, default_dir: &Path) -> ExitCode {
+    let dir = base.join(args.dir.as_deref().unwrap_or(default_dir));
+    let mut plan =
+        Plan { quick: args.quick, sustained: args.sustained, ..Plan::new(&dir) }.with(args.plan);
+    plan.sustained.timing = plan.timing;
+    if plan.quick {
+        plan.timing.rounds.get_or_insert(3);
+        plan.sustained.shorten();
     }
     if plan.shapes.is_empty() {
         plan.shapes = SHAPES.to_vec();
     }
-    Some((plan, if only.is_empty() { GROUPS.to_vec() } else { only }))
+    cli::exit_code(run(&plan, if args.only.is_empty() { &GROUPS } else { &args.only }))
 }
 
 fn run(plan: &Plan, groups: &[Group]) -> Result<()> {
@@ -116,7 +99,7 @@ fn run(plan: &Plan, groups: &[Group]) -> Result<()> {
     let mut out = io::stdout();
     let mode = if plan.quick { " (quick)" } else { "" };
     let heading = Figure::heading("engine", "raw limit");
-    writeln!(out, "{} rounds{mode} in {}\n\n{heading}", plan.rounds(), plan.dir.display())?;
+    writeln!(out, "{} rounds{mode} in {}\n\n{heading}", plan.rounds(), printable(&plan.dir))?;
     let mut met = 0;
     let mut judged = 0;
     for (_, measure) in groups {

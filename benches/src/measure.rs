@@ -23,15 +23,22 @@ use crate::{
     sustained::settings::Selection,
 };
 
-/// The help text for the options that [`Plan::set`] accepts.
-pub const USAGE: &str = "\
-\x20 --rounds N        report medians over N rounds (default: 5)
-  --repeats N       repeat at most N disturbed rounds (default: half of the rounds)
-  --seconds S       let each contender write for S seconds per round (default: 4)
-  --size SIZE       the payload of a synced write, such as 128B, 1KiB or 64x256B (a batch of 64
-                    entries), up to 4MiB; may be repeated
-  --prefill MIB     fill a growing store with this much and reopen it; 0 measures a new store
-  --reuse-files N   set hardlog's Options::reuse_files for the write workloads";
+/// The options that select the settings of a [`Plan`].
+#[derive(Clone, Debug, clap::Args)]
+pub struct PlanArgs {
+    #[command(flatten)]
+    timing: Timing,
+    /// The payload of a synced write, such as 128B, 1KiB or 64x256B (a batch of 64 entries), up to
+    /// 4MiB; may be repeated.
+    #[arg(long, value_parser = |word: &str| word.parse::<Shape>().map_err(|()| "not such a size"))]
+    size: Vec<Shape>,
+    /// Fill a growing store with this much and reopen it; 0 measures a new store.
+    #[arg(long, value_name = "MIB")]
+    prefill: Option<u32>,
+    /// Set hardlog's `Options::reuse_files` for the write workloads.
+    #[arg(long)]
+    reuse_files: Option<usize>,
+}
 
 /// Half a segment is enough to trigger preallocation of the next segment.
 const DEFAULT_PREFILL: usize = 32 << 20;
@@ -94,17 +101,14 @@ impl Plan {
         }
     }
 
-    /// Applies one option. Returns `None` if it is unknown or its value is invalid.
-    pub fn set(&mut self, option: &str, value: &str) -> Option<()> {
-        match option {
-            "--size" => self.shapes.push(value.parse().ok()?),
-            "--prefill" => {
-                self.prefill_bytes = value.parse::<usize>().ok()?.checked_mul(1 << 20)?
-            }
-            "--reuse-files" => self.options = self.options.clone().reuse_files(value.parse().ok()?),
-            _ => self.timing.set(option, value)?,
+    /// Applies the options of the command line.
+    #[must_use]
+    pub fn with(mut self, args: PlanArgs) -> Self {
+        if let Some(count) = args.reuse_files {
+            self.options = self.options.reuse_files(count);
         }
-        Some(())
+        let prefill_bytes = args.prefill.map_or(self.prefill_bytes, |mib| (mib as usize) << 20);
+        Self { timing: args.timing, shapes: args.size, prefill_bytes, ..self }
     }
 
     /// Returns `quick` in a quick run and `full` otherwise.

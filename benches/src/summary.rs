@@ -14,6 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog::internal::printable;
+
 use self::{
     disk::{ADVICE, Disk},
     report::{Measured, Report, Row},
@@ -141,7 +143,7 @@ fn explain(error: Error, workload: &str, disk: &Disk) -> io::Error {
         Ok(error) => io::Error::from(*error),
         Err(other) => other.downcast::<io::Error>().map_or_else(io::Error::other, |error| *error),
     };
-    let failed = format!("cannot measure \"{workload}\" in {}", disk.dir.display());
+    let failed = format!("cannot measure \"{workload}\" in {}", printable(&disk.dir));
     let message = match error.kind() {
         io::ErrorKind::Interrupted => "the benchmark was interrupted".to_owned(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

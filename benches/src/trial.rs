@@ -16,12 +16,6 @@ use crate::{
     stats::{Samples, median},
 };
 
-/// Parses the duration of a trial from a positive number of seconds, such as `0.5`.
-#[must_use]
-pub fn parse_span(seconds: &str) -> Option<Duration> {
-    Duration::try_from_secs_f64(seconds.parse().ok()?).ok().filter(|span| !span.is_zero())
-}
-
 /// The measurements of one trial.
 #[derive(Clone, Debug)]
 pub struct Trial {

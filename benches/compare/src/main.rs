@@ -3,37 +3,55 @@
 
 use std::{
     io::{self, Write},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::ExitCode,
     time::Duration,
 };
 
+use clap::Parser;
 use compare::{
-    store::{self, ALL, Result},
+    store::{ALL, Kind, Result},
     table::{ResultTable, summary},
     work::{Comparison, disturbed, sealed, writes},
 };
 use hardlog_benches::{
     arrivals::parse_load,
-    cli::{self, list, positive},
-    measure::{self, Plan},
+    cli::{self, named, positive},
+    measure::{self, Plan, PlanArgs},
 };
 
-const USAGE: &str = "\
-usage: compare DIR [OPTION]...
-
-Runs the same workloads on all stores and prints Markdown tables. DIR must exist; the stores are
-created in temporary directories inside it. The default of --prefill is 0.
-
-  --only WORKLOAD   growing, steady, threads, disturbed or sealed; may be repeated
-  --stores A,B      run only these stores: hardlog, raft-engine and, if their features are on,
-                    rocksdb, redb, okaywal, raft-log, sqlite
-  --quick           run a short smoke test; the results are not meaningful
-  --threads 8,64    the numbers of threads in threads
-  --load SHARE      in growing, steady and threads, offer each store this share of the slowest
-                    one's maximum rate, such as 0.5 (default: full speed)
-  --mib N           the MiB of data in disturbed and sealed (default: 1024)
-  --plots DIR       write the latency plots of disturbed to DIR";
+/// Runs the same workloads on all stores and prints Markdown tables. The default of --prefill is 0.
+#[derive(Parser)]
+#[command(args_override_self = true)]
+struct Args {
+    /// An existing directory. The stores are created in temporary directories inside it.
+    dir: PathBuf,
+    /// growing, steady, threads, disturbed or sealed; may be repeated.
+    #[arg(long, value_name = "WORKLOAD", value_parser = |name: &str| named(&WORKS, |it| it.0, name))]
+    only: Vec<Work>,
+    /// Run only these stores: hardlog, raft-engine and, if their features are on, rocksdb, redb,
+    /// okaywal, raft-log, sqlite.
+    #[arg(long, value_delimiter = ',', value_parser = |name: &str| named(ALL, |it| it.name, name))]
+    stores: Vec<Kind>,
+    /// Run a short smoke test; the results are not meaningful.
+    #[arg(long)]
+    quick: bool,
+    /// The numbers of threads in threads.
+    #[arg(long, value_delimiter = ',', value_parser = positive::<usize>, default_value = "8,64")]
+    threads: Vec<usize>,
+    /// In growing, steady and threads, offer each store this share of the slowest one's maximum
+    /// rate, such as 0.5 (default: full speed).
+    #[arg(long, value_parser = parse_load)]
+    load: Option<f64>,
+    /// The MiB of data in disturbed and sealed (default: 1024).
+    #[arg(long, value_parser = positive::<u64>)]
+    mib: Option<u64>,
+    /// Write the latency plots of disturbed to this directory.
+    #[arg(long)]
+    plots: Option<PathBuf>,
+    #[command(flatten)]
+    plan: PlanArgs,
+}
 
 const QUICK_SPAN: Duration = Duration::from_millis(100);
 
@@ -49,53 +67,21 @@ const WORKS: [Work; 5] = [
 ];
 
 fn main() -> ExitCode {
-    cli::main(&format!("{USAGE}\n{}", measure::USAGE), |words| {
-        let child = measure::sealed::child(words, ALL);
-        child.or_else(|| parse(words).map(|(comparison, works)| run(&comparison, &works)))
-    })
+    cli::child(|words, dir| measure::sealed::child(words, dir, ALL))
+        .unwrap_or_else(|| cli::exit_code(run(Args::parse())))
 }
 
-fn parse(words: &[&str]) -> Option<(Comparison, Vec<Work>)> {
-    let mut dir = None;
-    let mut only = Vec::new();
-    let mut of = Comparison {
-        plan: Plan { prefill_bytes: 0, ..Plan::new(Path::new("")) },
-        kinds: ALL.to_vec(),
-        mib: None,
-        threads: vec![8, 64],
-        plots: None,
-    };
-    let mut words = words.iter().copied();
-    while let Some(word) = words.next() {
-        match word {
-            "--quick" => {
-                of.plan.quick = true;
-                of.plan.timing.span.get_or_insert(QUICK_SPAN);
-            }
-            "--load" => of.plan.load = Some(parse_load(words.next()?)?),
-            "--mib" => of.mib = Some(positive(words.next()?)?),
-            "--threads" => of.threads = list(words.next()?, positive)?,
-            "--plots" => of.plots = Some(words.next()?.into()),
-            "--only" => {
-                let name = words.next()?;
-                only.push(*WORKS.iter().find(|work| work.0 == name)?);
-            }
-            "--stores" => {
-                of.kinds = list(words.next()?, store::named)?;
-            }
-            option if option.starts_with('-') => of.plan.set(option, words.next()?)?,
-            _ if dir.is_some() => return None,
-            _ => dir = Some(PathBuf::from(word)),
-        }
+fn run(args: Args) -> Result<()> {
+    let Args { quick, load, mib, threads, plots, .. } = args;
+    let mut plan = Plan { prefill_bytes: 0, quick, load, ..Plan::new(&args.dir) }.with(args.plan);
+    if quick {
+        plan.timing.span.get_or_insert(QUICK_SPAN);
     }
-    of.plan.dir = dir?;
-    Some((of, if only.is_empty() { WORKS.to_vec() } else { only }))
-}
-
-fn run(comparison: &Comparison, works: &[Work]) -> Result<()> {
+    let kinds = if args.stores.is_empty() { ALL.to_vec() } else { args.stores };
+    let comparison = Comparison { plan, kinds, mib, threads, plots };
     let mut tables = Vec::new();
-    for (_, work) in works {
-        for table in work(comparison)? {
+    for (_, work) in if args.only.is_empty() { &WORKS[..] } else { &args.only } {
+        for table in work(&comparison)? {
             writeln!(io::stdout(), "{}", table.markdown())?;
             tables.push(table);
         }
@@ -110,25 +96,17 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_rejected_and_valid_ones_are_parsed() {
-        for words in [
-            &[][..],
-            &["a", "b"],
-            &["a", "--rounds", "0"],
-            &["a", "--seconds", "0"],
-            &["a", "--seconds", "-1"],
-            &["a", "--mib", "0"],
-            &["a", "--size", "5"],
-            &["a", "--load", "0"],
-            &["-h"],
-        ] {
-            assert!(parse(words).is_none(), "{words:?}");
+        let parse =
+            |line: &str| Args::try_parse_from(["compare", "d"].into_iter().chain(line.split(' ')));
+        for line in
+            ["b", "--rounds=0", "--seconds=0", "--seconds=-1", "--mib=0", "--size=5", "--load=0"]
+        {
+            assert!(parse(line).is_err(), "{line}");
         }
-        let (comparison, works) =
-            parse(&["d", "--stores", "redb,hardlog", "--only", "steady"]).unwrap();
+        let args = parse("--stores raft-engine,hardlog --only steady").unwrap();
         assert_eq!(
-            comparison.kinds.iter().map(|kind| kind.name).collect::<Vec<_>>(),
-            ["redb", "hardlog"]
+            (args.stores[0].name, args.stores.len(), args.only.len()),
+            ("raft-engine", 2, 1)
         );
-        assert_eq!(works.len(), 1);
     }
 }

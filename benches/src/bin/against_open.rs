@@ -126,9 +126,15 @@ fn compare(operation: &str, round_count: usize, log: &Path) -> Result<String> {
 }
 
 fn main() -> Result<()> {
-    let (dir, gib) = match &env::args().skip(1).collect::<Vec<_>>()[..] {
-        [engine, operation, dir] => return measure_here(engine, operation, dir.as_ref()),
-        [dir, gib] => (dir.clone(), gib.parse::<u64>()?),
+    let (dir, gib) = match &env::args_os().skip(1).collect::<Vec<_>>()[..] {
+        [engine, operation, dir] => {
+            return measure_here(
+                &engine.to_string_lossy(),
+                &operation.to_string_lossy(),
+                dir.as_ref(),
+            );
+        }
+        [dir, gib] => (dir.clone(), gib.to_string_lossy().parse::<u64>()?),
         _ => return Err(USAGE.into()),
     };
     let mut out = io::stdout();

@@ -54,14 +54,14 @@ impl Fill {
 /// Runs the child process that `words` asks for, or returns `None` if they do not ask for one.
 /// Every program that uses this module must try this first.
 #[must_use]
-pub fn child(words: &[&str], kinds: &[Kind]) -> Option<Result<()>> {
+pub fn child(words: &[&str], dir: &Path, kinds: &[Kind]) -> Option<Result<()>> {
     let kind = kinds.iter().find(|kind| words.get(1) == Some(&kind.name))?;
     match *words {
-        [FILL, _, bytes, batch, dir] => {
+        [FILL, _, bytes, batch] => {
             let fill = Fill { bytes: bytes.parse().ok()?, batch: batch.parse().ok()? };
-            Some(fill_child(kind, fill, Path::new(dir)))
+            Some(fill_child(kind, fill, dir))
         }
-        [OPEN, _, last, dir] => Some(open_child(kind, last.parse().ok()?, Path::new(dir))),
+        [OPEN, _, last] => Some(open_child(kind, last.parse().ok()?, dir)),
         _ => None,
     }
 }

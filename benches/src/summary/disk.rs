@@ -1,12 +1,15 @@
 //! Checks the directory to measure, and identifies its file system.
 
 use std::{
-    fmt, fs, io,
+    fmt, io,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use hardlog::fs::{DiskFs, Fs};
+use hardlog::{
+    fs::{DiskFs, Fs},
+    internal::printable,
+};
 use hardlog_adapter_core::mount::mount_of;
 use tempfile::TempDir;
 
@@ -86,7 +89,7 @@ impl Disk {
 
 impl fmt::Display for Disk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.dir.display(), self.file_system())
+        write!(f, "{} ({})", printable(&self.dir), self.file_system())
     }
 }
 
@@ -128,6 +131,8 @@ fn find_in_bsd_table(table: &str, dir: &Path) -> Option<Mount> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use hardlog::internal::printable;
+
 use super::disk::Disk;
 use crate::{
     rounds::{Disturbance, RAW, Rounds},
@@ -78,7 +80,7 @@ impl Measured {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_field(f, "Directory:  ", &self.disk.dir.display().to_string())?;
+        write_field(f, "Directory:  ", &printable(&self.disk.dir))?;
         write_field(f, "File system:", &self.disk.file_system())?;
         writeln!(f)?;
         write_row(f, "workload", HEADING)?;

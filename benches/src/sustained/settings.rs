@@ -4,27 +4,10 @@ use std::time::Duration;
 
 use super::shape::{Payload, Shape};
 use crate::{
-    cli::{Timing, list, positive},
+    cli::{Timing, positive},
     rounds::Schedule,
     store::{Result, Sync},
 };
-
-/// The help text for the options that [`Selection::set`] accepts.
-pub const USAGE: &str = "\
-options of sustained:
-  --set local            the defaults of the other options, and of --rounds and --seconds:
-      local      1,000 groups, 700 MiB, 5 rounds of 2 s;
-                 1,64,noise,0,sync  4,100,json,0,sync  1,64,noise,0,nosync
-      many       100,000 groups, 600 MiB, 3 rounds of 15 s; 2,64,noise,0,sync
-      modelled   for a modelled volume: 1,000 groups, 900 MiB, 3 rounds of 3 s;
-                 1,64,noise,0,sync  3,16,noise,0,sync  4,8,noise,2500,sync
-  --shape SHAPE          THREADS,READYS,noise|json,PAUSE_US,sync|nosync: each thread writes that
-                         many Readys per batch, and then pauses for that long on average;
-                         may be repeated
-  --groups N,M           the numbers of groups; each has its own run
-  --entry-bytes 256      the length of each payload, up to 65,535
-  --warm-mib N           the payload that each store receives first
-  --compression no       whether hardlog's compression is on: yes or no";
 
 /// The default length of a payload.
 const ENTRY_LEN: u16 = 256;
@@ -71,11 +54,16 @@ impl Settings {
 }
 
 /// A named set of defaults.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
 enum Set {
+    /// 1,000 groups, 700 MiB, 5 rounds of 2 s; 1,64,noise,0,sync 4,100,json,0,sync
+    /// 1,64,noise,0,nosync
     #[default]
     Local,
+    /// 100,000 groups, 600 MiB, 3 rounds of 15 s; 2,64,noise,0,sync
     Many,
+    /// For a modelled volume: 1,000 groups, 900 MiB, 3 rounds of 3 s; 1,64,noise,0,sync
+    /// 3,16,noise,0,sync 4,8,noise,2500,sync
     Modelled,
 }
 
@@ -121,34 +109,34 @@ impl Set {
 }
 
 /// What the command line selects. `None` or an empty list means the value of the set.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Options of sustained")]
 pub struct Selection {
+    /// The defaults of the other options, and of --rounds and --seconds.
+    #[arg(long, value_enum, default_value_t)]
     set: Set,
-    groups: Vec<u32>,
+    /// The numbers of groups, such as 10,1000; each has its own run.
+    #[arg(long, value_delimiter = ',', value_parser = positive::<u32>)]
+    pub groups: Vec<u32>,
+    /// The length of each payload, up to 65,535 (default: 256).
+    #[arg(long = "entry-bytes", value_parser = positive::<u16>)]
     entry_len: Option<u16>,
+    /// The payload that each store receives first.
+    #[arg(long)]
     warm_mib: Option<u32>,
-    shapes: Vec<Shape>,
-    has_compression: bool,
-    timing: Timing,
+    /// THREADS,READYS,noise|json,PAUSE_US,sync|nosync: each thread writes that many Readys per
+    /// batch, and then pauses for that long on average; may be repeated.
+    #[arg(long = "shape", value_parser = |text: &str| Shape::parse(text).ok_or("see --help"))]
+    pub shapes: Vec<Shape>,
+    /// Whether hardlog's compression is on (default: no).
+    #[arg(long, value_parser = ["yes", "no"])]
+    compression: Option<String>,
+    /// The rounds, which the program shares with its other workloads.
+    #[arg(skip)]
+    pub timing: Timing,
 }
 
 impl Selection {
-    /// Applies one option. Returns `None` if it is unknown or its value is invalid.
-    pub fn set(&mut self, option: &str, value: &str) -> Option<()> {
-        match (option, value) {
-            ("--set", "local") => self.set = Set::Local,
-            ("--set", "many") => self.set = Set::Many,
-            ("--set", "modelled") => self.set = Set::Modelled,
-            ("--shape", _) => self.shapes.push(Shape::parse(value)?),
-            ("--groups", _) => self.groups = list(value, positive)?,
-            ("--entry-bytes", _) => self.entry_len = Some(positive(value)?),
-            ("--warm-mib", _) => self.warm_mib = Some(value.parse().ok()?),
-            ("--compression", "yes" | "no") => self.has_compression = value == "yes",
-            _ => self.timing.set(option, value)?,
-        }
-        Some(())
-    }
-
     /// Changes the defaults to those of a smoke test.
     pub fn shorten(&mut self) {
         self.warm_mib.get_or_insert(4);
@@ -165,7 +153,7 @@ impl Selection {
             entry_len: self.entry_len.unwrap_or(set.entry_len),
             warm_mib: self.warm_mib.unwrap_or(set.warm_mib),
             shapes: if self.shapes.is_empty() { set.shapes } else { self.shapes.clone() },
-            has_compression: self.has_compression,
+            has_compression: self.compression.as_deref() == Some("yes"),
             schedule: self.timing.or(set.schedule),
         };
         if self.groups.is_empty() {
@@ -185,20 +173,16 @@ mod tests {
             let settings = set.settings();
             settings.check().unwrap();
             let shapes: Vec<_> = settings.shapes.iter().map(Shape::to_string).collect();
-            assert!(USAGE.contains(&shapes.join("  ")), "{set:?}");
+            let value = clap::ValueEnum::to_possible_value(&set).unwrap();
+            assert!(value.get_help().unwrap().to_string().ends_with(&shapes.join(" ")), "{set:?}");
         }
     }
 
     #[test]
-    fn options_override_the_set_in_any_order_and_invalid_values_are_rejected() {
-        let mut selection = Selection::default();
-        selection.set("--groups", "128,127").unwrap();
-        selection.set("--set", "many").unwrap();
-        let runs = selection.runs();
+    fn options_override_the_set() {
+        let runs =
+            Selection { groups: vec![128, 127], set: Set::Many, ..Selection::default() }.runs();
         assert_eq!((runs[0].groups, runs[0].warm_mib), (128, 600));
         assert!(runs[0].check().is_ok() && runs[1].check().is_err());
-        for (option, value) in [("--groups", "0"), ("--set", "all"), ("--compression", "")] {
-            assert_eq!(selection.set(option, value), None, "{option} {value}");
-        }
     }
 }

@@ -8,11 +8,14 @@ mod volume;
 
 use std::{
     error::Error,
+    ffi::OsString,
+    num::{NonZeroU32, NonZeroU64},
     process::{Command, ExitCode},
     sync::Arc,
     time::Duration,
 };
 
+use clap::Parser;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::{
@@ -20,85 +23,64 @@ use crate::{
     volume::{FileSystem, Volume},
 };
 
-const USAGE: &str = "\
-usage: modelled-volume [OPTION]... COMMAND [ARGUMENT]...
-
-Creates a file system on a modelled network volume, runs COMMAND, and removes the volume. Each
-argument `{}` is replaced by the directories of all volumes. It needs root and Linux with FUSE.
-
-  --volumes 1        the number of volumes, each with its own limits
-  --fs ext4          the file system: ext4 or xfs
-  --latency-us 600   the time that is added to each read and write; requests overlap
-  --iops 3000        reads and writes per second, each of up to 256 KiB
-  --mibs 125         MiB per second, for reads and writes together
-  --gib 3            the size; written blocks stay in memory";
-
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-struct Settings<'a> {
-    file_system: FileSystem,
-    limits: Limits,
-    len: usize,
-    volume_count: u32,
-    program: &'a str,
-    arguments: &'a [String],
+/// Creates a file system on a modelled network volume, runs COMMAND, and removes the volume. It
+/// needs root and Linux with FUSE. The defaults are about those of a cloud's general-purpose volume.
+#[derive(Parser)]
+#[command(args_override_self = true)]
+struct Args {
+    /// The number of volumes, each with its own limits.
+    #[arg(long, default_value = "1")]
+    volumes: NonZeroU32,
+    /// The file system.
+    #[arg(long, value_enum, default_value = "ext4")]
+    fs: FileSystem,
+    /// The time that is added to each read and write; requests overlap.
+    #[arg(long, default_value = "600")]
+    latency_us: NonZeroU64,
+    /// Reads and writes per second, each of up to 256 KiB.
+    #[arg(long, default_value = "3000")]
+    iops: NonZeroU32,
+    /// MiB per second, for reads and writes together.
+    #[arg(long, default_value = "125")]
+    mibs: NonZeroU32,
+    /// The size; written blocks stay in memory.
+    #[arg(long, default_value = "3")]
+    gib: NonZeroU32,
+    /// The command. Each argument `{}` is replaced by the directories of all volumes.
+    #[arg(required = true, trailing_var_arg = true)]
+    command: Vec<OsString>,
 }
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let Some(settings) = parse(&words) else {
-        eprintln!("{USAGE}");
-        return ExitCode::from(2);
-    };
-    run(&settings).unwrap_or_else(|error| {
+    run(&Args::parse()).unwrap_or_else(|error| {
         eprintln!("modelled-volume: {error}");
         ExitCode::FAILURE
     })
 }
 
-/// Returns `None` if the arguments are invalid.
-fn parse(mut words: &[String]) -> Option<Settings<'_>> {
-    let mut file_system = FileSystem::Ext4;
-    let mut limits = Limits::DEFAULT;
-    let mut gib = 3;
-    let mut volume_count = 1;
-    while let [option, value, rest @ ..] = words
-        && option.starts_with('-')
-    {
-        let positive = || value.parse::<u32>().ok().filter(|&number| number > 0);
-        match option.as_str() {
-            "--fs" => file_system = FileSystem::named(value)?,
-            "--latency-us" => limits.latency = Duration::from_micros(positive()?.into()),
-            "--iops" => limits.iops = positive()?,
-            "--mibs" => limits.mibs = positive()?,
-            "--volumes" => volume_count = positive()?,
-            "--gib" => gib = positive()?,
-            _ => return None,
-        }
-        words = rest;
-    }
-    let (program, arguments) = words.split_first().filter(|(first, _)| !first.starts_with('-'))?;
-    let len = usize::try_from(u64::from(gib) << 30).ok()?;
-    Some(Settings { file_system, limits, len, volume_count, program, arguments })
-}
-
-fn run(settings: &Settings<'_>) -> Result<ExitCode> {
+fn run(args: &Args) -> Result<ExitCode> {
     // This process serves the device, so it must outlive the command and then unmount it. Ctrl-C
     // still reaches the command.
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::default())?;
     }
-    let mount = |_| Volume::mount(settings.file_system, settings.limits, settings.len);
-    let volumes = (0..settings.volume_count).map(mount).collect::<Result<Vec<_>>>()?;
-    let mut command = Command::new(settings.program);
-    for argument in settings.arguments {
+    let latency = Duration::from_micros(args.latency_us.get());
+    let limits = Limits { latency, iops: args.iops.get(), mibs: args.mibs.get() };
+    let len = usize::try_from(u64::from(args.gib.get()) << 30)?;
+    let mount = |_| Volume::mount(args.fs, limits, len);
+    let volumes = (0..args.volumes.get()).map(mount).collect::<Result<Vec<_>>>()?;
+    let mut command = Command::new(&args.command[0]);
+    for argument in &args.command[1..] {
         if argument == "{}" {
             command.args(volumes.iter().map(Volume::dir));
         } else {
             command.arg(argument);
         }
     }
-    let status = command.status().map_err(|e| format!("cannot run {}: {e}", settings.program))?;
+    let status =
+        command.status().map_err(|e| format!("cannot run {}: {e}", args.command[0].display()))?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
 }

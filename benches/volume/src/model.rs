@@ -20,12 +20,6 @@ pub(crate) struct Limits {
     pub(crate) mibs: u32,
 }
 
-impl Limits {
-    /// About those of a cloud's general-purpose volume.
-    pub(crate) const DEFAULT: Self =
-        Self { latency: Duration::from_micros(600), iops: 3000, mibs: 125 };
-}
-
 pub(crate) struct Model {
     limits: Limits,
     requests: Rate,
@@ -90,7 +84,8 @@ mod tests {
     #[test]
     fn bytes_are_limited_too() {
         let now = Instant::now();
-        let done = Model::new(Limits::DEFAULT, now).admit(1 << 20, now);
+        let limits = Limits { latency: Duration::from_micros(600), iops: 3000, mibs: 125 };
+        let done = Model::new(limits, now).admit(1 << 20, now);
         assert_eq!(done - now, Duration::from_micros(8600));
     }
 }

@@ -18,21 +18,13 @@ use crate::{
     model::{Limits, Model},
 };
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum FileSystem {
     Ext4,
     Xfs,
 }
 
 impl FileSystem {
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        match name {
-            "ext4" => Some(Self::Ext4),
-            "xfs" => Some(Self::Xfs),
-            _ => None,
-        }
-    }
-
     fn mkfs(self) -> Command {
         let (program, options): (_, &[_]) = match self {
             // Without the second option, the kernel would zero inode tables during the benchmark.

@@ -8,14 +8,15 @@ mod network;
 
 use std::{
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
 };
 
+use clap::{CommandFactory, Parser, error::ErrorKind};
 use cluster::{COMMAND_LEN, Load, NODES, Store};
 use hardlog_benches::{
-    cli::{self, Timing, list, positive},
+    cli::{self, Timing, named, positive},
     data::Rng,
     raw::RawFile,
     rounds::{RAW, Rounds, Schedule},
@@ -26,20 +27,6 @@ use hardlog_benches::{
 };
 
 openraft::declare_raft_types!(pub C: D = String, R = u64);
-
-const USAGE: &str = "\
-usage: hardlog-openraft-bench DIR [DIR DIR] [OPTION]...
-
-Measures a three-node openraft cluster on several log stores, and prints Markdown tables. The nodes
-share one directory, or each has its own.
-
-  --stores A,B       run only these stores: hardlog (with Node), plain, raft-log,
-                     raft-log-eager (without its batching delay)
-  --clients 1,256    the numbers of clients
-  --rate N           offer N writes per second in all, to compare latencies at equal load
-  --seconds 3        the duration of each trial
-  --rounds 5         report medians over this many rounds
-  --repeats N        repeat at most N disturbed rounds (default: half of the rounds)";
 
 const STORES: &[(&str, Store)] = &[
     ("hardlog", Store::Hardlog),
@@ -67,41 +54,39 @@ struct Settings<'a> {
     schedule: Schedule,
 }
 
-fn main() -> ExitCode {
-    cli::main(USAGE, |words| {
-        let settings = parse(words)?;
-        let dir = settings.dirs[0].display();
-        Some(run(&settings).map_err(|e| format!("cannot measure in {dir}: {e}").into()))
-    })
+/// Measures a three-node openraft cluster on several log stores, and prints Markdown tables.
+#[derive(Parser)]
+#[command(args_override_self = true)]
+struct Args {
+    /// One directory that the nodes share, or one for each node.
+    #[arg(required = true)]
+    dirs: Vec<PathBuf>,
+    /// Run only these stores: hardlog (with Node), plain, raft-log, raft-log-eager (without its
+    /// batching delay).
+    #[arg(long, value_delimiter = ',', value_parser = |name: &str| named(STORES, |it| it.0, name))]
+    stores: Vec<(&'static str, Store)>,
+    /// The numbers of clients.
+    #[arg(long, value_delimiter = ',', value_parser = positive::<usize>, default_value = "1,256")]
+    clients: Vec<usize>,
+    /// Offer this many writes per second in all, to compare latencies at equal load.
+    #[arg(long, value_parser = positive::<usize>)]
+    rate: Option<usize>,
+    #[command(flatten)]
+    timing: Timing,
 }
 
-fn parse<'a>(args: &[&'a str]) -> Option<Settings<'a>> {
-    let dir_count = args.iter().take_while(|word| !word.starts_with('-')).count();
-    let (dirs, options) = args.split_at(dir_count);
-    let dirs = match dirs {
-        [shared] => [Path::new(*shared); NODES],
-        own => <[&str; NODES]>::try_from(own).ok()?.map(Path::new),
-    };
-    let mut words = options.iter().copied();
-    let mut settings = Settings {
-        dirs,
-        stores: STORES.to_vec(),
-        clients: vec![1, 256],
-        rate: None,
-        schedule: Schedule::new(5, Duration::from_secs(3)),
-    };
-    let mut timing = Timing::default();
-    let named = |word: &str| STORES.iter().copied().find(|(name, _)| *name == word);
-    while let Some(option) = words.next() {
-        let value = words.next()?;
-        match option {
-            "--stores" => settings.stores = list(value, named)?,
-            "--clients" => settings.clients = list(value, positive)?,
-            "--rate" => settings.rate = Some(positive(value)?),
-            _ => timing.set(option, value)?,
-        }
+fn main() -> ExitCode {
+    let Args { dirs, stores, clients, rate, timing } = Args::parse();
+    if ![1, NODES].contains(&dirs.len()) {
+        Args::command().error(ErrorKind::WrongNumberOfValues, "expected 1 or 3 directories").exit();
     }
-    Some(Settings { schedule: timing.or(settings.schedule), ..settings })
+    let dirs = std::array::from_fn(|node| &*dirs[node % dirs.len()]);
+    let stores = if stores.is_empty() { STORES.to_vec() } else { stores };
+    let schedule = timing.or(Schedule::new(5, Duration::from_secs(3)));
+    let result = run(&Settings { dirs, stores, clients, rate, schedule });
+    cli::exit_code(
+        result.map_err(|e| format!("cannot measure in {}: {e}", dirs[0].display()).into()),
+    )
 }
 
 fn run(settings: &Settings<'_>) -> Result<()> {

@@ -18,7 +18,7 @@ const OTHER_COLOUR: RGBColor = RGBColor(170, 176, 184);
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
 fn main() -> Result<()> {
-    let path = std::env::args().nth(1).ok_or("usage: chart FILE < TABLE")?;
+    let path = std::env::args_os().nth(1).ok_or("usage: chart FILE < TABLE")?;
     let table = io::read_to_string(io::stdin())?;
     let columns = columns_of(&table);
     let [names, panels @ ..] = &columns[..] else {

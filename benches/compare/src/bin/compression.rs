@@ -69,10 +69,10 @@ fn measure(
 }
 
 fn main() -> Result<()> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<_> = std::env::args_os().skip(1).collect();
     // The full run fills each log until it has reclaimed files, even after compression.
     let (span, fills, dir) = match args.as_slice() {
-        [dir] if !dir.starts_with('-') => (Duration::from_millis(500), 16, dir),
+        [dir] if !dir.as_encoded_bytes().starts_with(b"-") => (Duration::from_millis(500), 16, dir),
         [flag, dir] if flag == "--quick" => (Duration::from_millis(50), 1, dir),
         _ => return Err("usage: compression [--quick] DIR".into()),
     };

@@ -3,10 +3,11 @@
 
 use std::{
     io::{self, Write},
-    path::Path,
+    path::PathBuf,
     process::ExitCode,
 };
 
+use clap::Parser;
 use compare::{
     groups::{
         open_memory,
@@ -18,35 +19,16 @@ use compare::{
 };
 use hardlog_benches::{
     arrivals::parse_load,
-    cli::{self, list, positive},
-    sustained::{
-        Kind,
-        settings::{self, Selection},
-    },
+    cli::{self, Timing},
+    sustained::{Kind, settings::Selection},
 };
 
-const USAGE: &str = "\
-usage: groups DIR [OPTION]...
-
-Benchmarks stores that hold the Raft logs of many groups, and prints Markdown tables. DIR must
-exist and have 8 GiB free, or 16 GiB for --set many.
-
-  --only WORK            run one workload; may be repeated
-  --groups N,M           the group counts (default for scale: 10000,100000,1000000)
-  --stores A,B           run only these stores in sustained: hardlog, raft-engine
-  --seconds S            the duration of a turn in sustained
-  --load SHARE           in sustained, offer each store this share of the slowest one's maximum
-                         rate, such as 0.5, and omit the restart (default: full speed)
-  --mib N                the payload of the further entries of scale (default: 256)
-  --rounds 5             report medians over this many rounds
-  --repeats N            repeat at most N disturbed rounds (default: half of the rounds)
-  --quick                run a short smoke test
-
-workloads:
+const WORKLOADS: &str = "\
+Workloads:
   sustained    Readys on stores that reclaim their files; readys is another name for it
-  scale        hardlog's groups are created, written and trimmed; an open follows a kill
-  open-memory  the peak memory of an open, after small commands that compress well
-";
+  scale        hardlog's groups are created, written and trimmed; an open follows a kill.
+               The default of --groups is 10000,100000,1000000
+  open-memory  the peak memory of an open, after small commands that compress well";
 
 const SUSTAINED: &str = "sustained";
 const SCALE: &str = "scale";
@@ -56,95 +38,69 @@ const OPEN_ENTRY_COUNT: u64 = 1300;
 const GROUP_COUNTS: &[u32] = &[10_000, 100_000, 1_000_000];
 const QUICK_GROUP_COUNTS: &[u32] = &[10, 100];
 
-/// What the command line asks for.
-struct Command<'a> {
-    plan: Plan<'a>,
-    /// The numbers of groups in `scale`.
-    group_counts: Vec<u32>,
-    /// The names of the workloads. If empty, all of them run.
-    only: Vec<&'a str>,
-    open_entry_count: u64,
+/// Benchmarks stores that hold the Raft logs of many groups, and prints Markdown tables.
+#[derive(Parser)]
+#[command(name = "groups", after_help = WORKLOADS, args_override_self = true)]
+struct Args {
+    /// An existing directory with 8 GiB free, or 16 GiB for --set many.
+    dir: PathBuf,
+    /// Run one workload; may be repeated.
+    #[arg(long, value_parser = [SUSTAINED, "readys", SCALE, OPEN_MEMORY])]
+    only: Vec<String>,
+    /// Run only these stores in sustained.
+    #[arg(long, value_delimiter = ',', default_value = "hardlog,raft-engine")]
+    #[arg(value_parser = |name: &str| cli::named(&sustained::ALL, |kind| kind.name, name))]
+    stores: Vec<Kind>,
+    /// In sustained, offer each store this share of the slowest one's maximum rate, such as 0.5,
+    /// and omit the restart (default: full speed).
+    #[arg(long, value_parser = parse_load)]
+    load: Option<f64>,
+    /// The payload of the further entries of scale.
+    #[arg(long, default_value_t = 256, default_value_if("quick", "true", "1"))]
+    mib: u32,
+    /// Run a short smoke test.
+    #[arg(long)]
+    quick: bool,
+    #[command(flatten)]
+    timing: Timing,
+    #[command(flatten)]
     sustained: Selection,
-    sustained_kinds: Vec<Kind>,
-    sustained_load: Option<f64>,
 }
 
 fn main() -> ExitCode {
-    cli::main(&format!("{USAGE}\n{}", settings::USAGE), |words| {
-        let child = run_child(words).or_else(|| open_memory::run_child(words));
-        child.or_else(|| parse(words).map(|command| run(&command)))
-    })
+    cli::child(|words, dir| run_child(words, dir).or_else(|| open_memory::run_child(words, dir)))
+        .unwrap_or_else(|| cli::exit_code(run(Args::parse())))
 }
 
-/// Returns `None` if the arguments are invalid.
-fn parse<'a>(words: &[&'a str]) -> Option<Command<'a>> {
-    let (&dir, words) = words.split_first().filter(|(dir, _)| !dir.starts_with('-'))?;
-    let mut command = Command {
-        plan: Plan { dir: Path::new(dir), rounds: 5, mib: 256 },
-        group_counts: GROUP_COUNTS.to_vec(),
-        only: Vec::new(),
-        open_entry_count: OPEN_ENTRY_COUNT,
-        sustained: Selection::default(),
-        sustained_kinds: sustained::ALL.to_vec(),
-        sustained_load: None,
-    };
-    if words.contains(&"--quick") {
-        command.plan.mib = 1;
-        command.open_entry_count = 2;
-        command.group_counts = QUICK_GROUP_COUNTS.to_vec();
-        command.sustained.shorten();
+fn run(mut args: Args) -> Result<()> {
+    args.sustained.timing = args.timing;
+    if args.quick {
+        args.sustained.shorten();
     }
-    let mut words = words.iter().copied().filter(|word| *word != "--quick");
-    while let Some(option) = words.next() {
-        let value = words.next()?;
-        // Some options apply to both, so neither call may be skipped.
-        command.set(option, value).or(command.sustained.set(option, value))?;
-    }
-    Some(command)
-}
-
-impl<'a> Command<'a> {
-    /// Applies one option. Returns `None` if it is unknown or its value is invalid.
-    fn set(&mut self, option: &str, value: &'a str) -> Option<()> {
-        match option {
-            "--groups" => self.group_counts = list(value, positive)?,
-            "--load" => self.sustained_load = Some(parse_load(value)?),
-            "--mib" => self.plan.mib = value.parse::<u32>().ok()?.into(),
-            "--rounds" => self.plan.rounds = positive(value)?,
-            "--stores" => {
-                let named = |name| sustained::ALL.into_iter().find(|kind| kind.name == name);
-                self.sustained_kinds = list(value, named)?;
-            }
-            "--only" if value == SUSTAINED || value == "readys" => self.only.push(SUSTAINED),
-            "--only" if value == SCALE || value == OPEN_MEMORY => self.only.push(value),
-            _ => return None,
-        }
-        Some(())
-    }
-}
-
-fn run(command: &Command<'_>) -> Result<()> {
-    let Command { plan, only, .. } = command;
-    let is_selected = |name: &str| only.is_empty() || only.contains(&name);
+    let plan =
+        &Plan { dir: &args.dir, rounds: args.timing.rounds.unwrap_or(5), mib: args.mib.into() };
+    let is_selected = |name: &str| args.only.is_empty() || args.only.iter().any(|it| it == name);
     let mut tables = Vec::new();
     let mut print = |table: ResultTable| -> Result<()> {
         writeln!(io::stdout(), "{}", table.markdown())?;
         tables.push(table);
         Ok(())
     };
-    if is_selected(SUSTAINED) {
-        for mut settings in command.sustained.runs() {
-            settings.schedule.load = command.sustained_load;
-            sustained::run(plan.dir, &settings, &command.sustained_kinds, &mut print)?;
+    if is_selected(SUSTAINED) || is_selected("readys") {
+        for mut settings in args.sustained.runs() {
+            settings.schedule.load = args.load;
+            sustained::run(plan.dir, &settings, &args.stores, &mut print)?;
         }
     }
     if is_selected(SCALE) {
-        for &groups in &command.group_counts {
+        let default = if args.quick { QUICK_GROUP_COUNTS } else { GROUP_COUNTS };
+        let given = &args.sustained.groups;
+        for &groups in if given.is_empty() { default } else { given } {
             print(scale(plan, groups.into())?)?;
         }
     }
     if is_selected(OPEN_MEMORY) {
-        print(open_memory::run(plan.dir, command.open_entry_count)?)?;
+        print(open_memory::run(plan.dir, if args.quick { 2 } else { OPEN_ENTRY_COUNT })?)?;
     }
     writeln!(io::stdout(), "### All ratios\n\n{}", summary(&tables))?;
     Ok(())

@@ -49,10 +49,10 @@ pub fn run(dir: &Path, entry_count: u64) -> Result<ResultTable> {
 
 /// Opens a store and prints the peak memory in KiB, if `words` are the arguments of such a process.
 #[must_use]
-pub fn run_child(words: &[&str]) -> Option<Result<()>> {
-    let &[CHILD, name, dir] = words else { return None };
+pub fn run_child(words: &[&str], dir: &Path) -> Option<Result<()>> {
+    let &[CHILD, name] = words else { return None };
     let kind = ALL.into_iter().find(|kind| kind.name == name)?;
-    Some(open(kind, Path::new(dir)).and_then(|store| {
+    Some(open(kind, dir).and_then(|store| {
         let (_, peak) = memory().ok_or("this system does not report the peak memory")?;
         writeln!(io::stdout(), "{peak}")?;
         store.close()

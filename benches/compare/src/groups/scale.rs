@@ -91,15 +91,15 @@ pub fn scale(plan: &Plan<'_>, group_count: u64) -> Result<ResultTable> {
 
 /// Runs the child process that `words` asks for, or returns `None` if they do not ask for one.
 #[must_use]
-pub fn run_child(words: &[&str]) -> Option<Result<()>> {
-    let [flag, groups, write_count, dir] = *words else { return None };
+pub fn run_child(words: &[&str], dir: &Path) -> Option<Result<()>> {
+    let [flag, groups, write_count] = *words else { return None };
     let work = match flag {
         WRITE_CHILD => write,
         OPEN_CHILD => open,
         _ => return None,
     };
     let history = History { groups: groups.parse().ok()?, write_count: write_count.parse().ok()? };
-    Some(work(Path::new(dir), history).map(|(_open_store, figures)| {
+    Some(work(dir, history).map(|(_open_store, figures)| {
         let words: Vec<_> = figures.iter().map(f64::to_string).collect();
         print_and_wait(&words.join(" "));
     }))
