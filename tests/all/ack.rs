@@ -20,7 +20,10 @@ use hardlog::{
     fs::{DiskFs, sim::Rng},
     inspect::{VerifyOptions, verify},
 };
-use hardlog_effort::budget;
+use hardlog_effort::{
+    budget,
+    files::{copy_dir, with_extension},
+};
 
 const ACK: &str = env!("CARGO_BIN_EXE_ack");
 /// How long to keep killing the program. A slow machine may need longer.
@@ -87,12 +90,7 @@ impl Harness {
 
     fn segments(&self) -> Vec<PathBuf> {
         // A run that was killed early may not have created the directory.
-        let Ok(entries) = fs::read_dir(&self.dir) else { return Vec::new() };
-        let paths = entries.map(|entry| entry.unwrap().path());
-        let mut segments: Vec<PathBuf> =
-            paths.filter(|path| path.extension().is_some_and(|e| e == "wal")).collect();
-        segments.sort();
-        segments
+        if self.dir.exists() { with_extension(&self.dir, "wal") } else { Vec::new() }
     }
 
     /// The end of valid data in a segment. In a recycled segment, stale data follows it.
@@ -294,16 +292,4 @@ fn disk_and_output_errors_are_reported_without_a_panic() {
     assert_eq!(output.status.code(), Some(2), "{}", stderr_of(&output));
     harness.run(10, 1);
     harness.assert_consistent("after the failures");
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
-        let to = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_dir(&entry.path(), &to);
-        } else {
-            fs::copy(entry.path(), to).unwrap();
-        }
-    }
 }

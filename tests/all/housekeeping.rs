@@ -22,6 +22,7 @@ use std::{
 };
 
 use hardlog::{Entry, EntryId, Error, HardState, Log, Options};
+use hardlog_effort::files::copy_dir;
 
 /// The log's index range. Earlier entries were trimmed.
 const FIRST: u64 = 31;
@@ -131,18 +132,6 @@ fn segments_of(dir: &Path) -> Vec<String> {
 
 fn newest_of(dir: &Path) -> String {
     segments_of(dir).pop().unwrap()
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
-        let to = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_dir(&entry.path(), &to);
-        } else {
-            fs::copy(entry.path(), to).unwrap();
-        }
-    }
 }
 
 fn moved_and_linked(place: &LogDir, name: &str) {

@@ -10,6 +10,7 @@ use std::{
 };
 
 use hardlog::MasterKey;
+use hardlog_effort::files::{contains, tree};
 use hardlog_kv::{
     client::{Client, Connection},
     local::{LocalCluster, NodeOptions},
@@ -149,21 +150,8 @@ fn value() -> String {
     CANARY.repeat(100)
 }
 
-/// The contents of all files below `dir`.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() {
-            found.extend(files(&path));
-        } else {
-            found.insert(path.clone(), fs::read(path).unwrap());
-        }
-    }
-    found
-}
-
 fn has_canary(dir: &Path) -> bool {
-    files(dir).values().any(|bytes| String::from_utf8_lossy(bytes).contains(CANARY))
+    contains(dir, CANARY)
 }
 
 #[test]
@@ -289,7 +277,7 @@ fn every_subcommand_refuses_a_wrong_key_and_changes_nothing() {
     nodes.start(1, &[1], "--create --encryption-key-file old.key");
     nodes.write_canaries(1);
     nodes.stop(1);
-    let before = files(&nodes.path("1"));
+    let before = tree(&nodes.path("1"));
     for command in
         [&nodes.serve(1, &[1], "--create"), "rescue --dir 1 --yes", "restore --from 1 --dir 2"]
     {
@@ -297,7 +285,7 @@ fn every_subcommand_refuses_a_wrong_key_and_changes_nothing() {
             let error = nodes.run(&format!("{command} {flags}")).unwrap_err();
             let parts = [&nodes.key_id("old.key"), "--encryption-key-file"];
             assert!(parts.iter().all(|part| error.contains(part)), "{error}");
-            assert!(files(&nodes.path("1")) == before && !nodes.path("2").exists(), "{error}");
+            assert!(tree(&nodes.path("1")) == before && !nodes.path("2").exists(), "{error}");
         }
     }
     let mut rescue = nodes.program("rescue --dir 1 --yes");

@@ -4,11 +4,11 @@
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
-    path::Path,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
 
+use hardlog_effort::files::copy_dir;
 use hardlog_kv::{
     client::{Client, Connection},
     local::{LocalCluster, NodeOptions},
@@ -289,19 +289,6 @@ fn a_client_that_asks_and_never_reads_does_not_keep_a_node_from_stopping() {
     );
 }
 
-/// Copies a directory recursively.
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to),
-            false => drop(std::fs::copy(entry.path(), to).unwrap()),
-        }
-    }
-}
-
 #[test]
 fn a_rolled_back_node_prints_how_to_replace_it() {
     let mut cluster = TestCluster::start();
@@ -309,7 +296,7 @@ fn a_rolled_back_node_prints_how_to_replace_it() {
     cluster.settle();
     cluster.nodes.kill(1).unwrap();
     let (dir, kept) = (cluster.nodes.node_dir(1), cluster.nodes.node_dir(1).with_extension("kept"));
-    copy(&dir, &kept);
+    copy_dir(&dir, &kept);
     cluster.nodes.start(1).unwrap();
     write_with_retry(&mut cluster.client(), &["SET", "a", "2"]);
     cluster.settle();
@@ -318,7 +305,7 @@ fn a_rolled_back_node_prints_how_to_replace_it() {
     for way in ["detection by a peer", "the same report after a restart"] {
         if way == "detection by a peer" {
             std::fs::remove_dir_all(&dir).unwrap();
-            copy(&kept, &dir);
+            copy_dir(&kept, &dir);
         }
         std::fs::write(cluster.nodes.node_output(1), "").unwrap();
         // The node may exit before it listens.

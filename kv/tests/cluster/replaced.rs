@@ -7,23 +7,13 @@ use hardlog::{
     inspect::{self, VerifyOptions},
     internal::{self, DumpOptions, DumpRow as Row, layout::segment_name, slots::NUMBERS_SLOT},
 };
+use hardlog_effort::files::copy_dir;
 use hardlog_kv::{client::Connection, resp::Reply};
 
 use crate::{
     harness::{TestCluster, info, until},
     monitor::{get, http_address, metric},
 };
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let to = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to),
-            false => drop(fs::copy(entry.path(), to).unwrap()),
-        }
-    }
-}
 
 /// Returns the rollback counters that a log holds for `peer`: its own, and the highest received.
 fn counters(dir: &Path, peer: u64) -> Option<(u64, u64)> {
@@ -77,14 +67,14 @@ fn a_rolled_back_node_stays_up_and_serves_the_only_intact_copy() {
     cluster.nodes.stop_all().unwrap();
     let dir = cluster.nodes.node_dir(1);
     let kept = dir.with_extension("kept");
-    copy(&dir, &kept);
+    copy_dir(&dir, &kept);
     cluster.nodes.start_all().unwrap();
     assert_eq!(cluster.client().call(&["SET", "later", "x"]).unwrap(), Reply::OK);
     cluster.settle();
     await_outdated(&cluster, &kept);
     cluster.nodes.stop_all().unwrap();
     fs::remove_dir_all(&dir).unwrap();
-    copy(&kept, &dir);
+    copy_dir(&kept, &dir);
     for id in 2..=3 {
         corrupt(&cluster.nodes.node_dir(id), "the value of 5");
     }

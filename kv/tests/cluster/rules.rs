@@ -1,7 +1,6 @@
 //! Rules for all subcommands: refusals change nothing, secrets stay hidden and limits are raised.
 
 use std::{
-    collections::BTreeMap,
     fs,
     net::SocketAddr,
     os::unix::fs::MetadataExt,
@@ -10,6 +9,7 @@ use std::{
 };
 
 use hardlog::{EntryId, Log, Options};
+use hardlog_effort::files::tree;
 use hardlog_kv::{client::Connection, resp::Reply};
 use tempfile::TempDir;
 
@@ -42,16 +42,6 @@ fn stopped_node() -> TempDir {
     root
 }
 
-fn files(dir: &Path) -> BTreeMap<PathBuf, u32> {
-    let mut found = BTreeMap::new();
-    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
-        let bytes = fs::read(&path).unwrap_or_default();
-        found.extend(path.is_dir().then(|| files(&path)).into_iter().flatten());
-        found.insert(path, crc32fast::hash(&bytes));
-    }
-    found
-}
-
 #[test]
 fn a_dry_run_or_a_refusal_changes_nothing() {
     let root = stopped_node();
@@ -59,7 +49,7 @@ fn a_dry_run_or_a_refusal_changes_nothing() {
     let manifest = r#"{"schema": "wal-tool.manifest/1", "verdict": "damaged", "files": []}"#;
     fs::write(root.join("b/manifest.json"), manifest).unwrap();
     Log::create(root.join("other"), Options::new().segment_size(1 << 16)).unwrap().close().unwrap();
-    let before = files(root);
+    let before = tree(root);
     for (words, succeeds, part) in [
         ("rescue --dir=b/log", true, "Nothing was changed"),
         ("rescue --dir=b/log --encryption-key-file=key", false, "not encrypted"),
@@ -70,7 +60,7 @@ fn a_dry_run_or_a_refusal_changes_nothing() {
     ] {
         let (ok, text) = run(&mut program(root, words));
         assert!(ok == succeeds && text.contains(part), "{words}: {text}");
-        assert!(files(root) == before, "{words} changed a file");
+        assert!(tree(root) == before, "{words} changed a file");
     }
     let (ok, text) = run(&mut program(root, "restore --from=b --dir=-new --index=0"));
     let parts = ["was damaged", "backup is plain", "--dir ./-new "];
@@ -100,10 +90,10 @@ fn a_restore_is_not_misled_by_a_path_through_a_missing_directory() {
     let root = root.path();
     fs::create_dir(root.join("used")).unwrap();
     fs::write(root.join("used/notes"), "kept").unwrap();
-    let before = files(root);
+    let before = tree(root);
     for dir in ["missing/../used", "used/missing/.."] {
         let (ok, text) = run(&mut program(root, &format!("restore --from=b/log --dir={dir}")));
-        assert!(!ok && files(root) == before, "{dir}: {text}");
+        assert!(!ok && tree(root) == before, "{dir}: {text}");
     }
 }
 
@@ -123,7 +113,7 @@ fn a_failed_restore_keeps_files_that_appeared_while_it_ran() {
     let (ok, text) = run(Command::new("sh").current_dir(&root).args(["-c", script, PROGRAM]));
     let new = root.path().join("new");
     assert!(!ok && new.exists(), "{text}");
-    let left: Vec<PathBuf> = files(&new).into_keys().collect();
+    let left: Vec<PathBuf> = tree(&new).into_keys().collect();
     assert_eq!(left, ["notes", "tmp", "tmp/notes"].map(|name| new.join(name)), "{text}");
 }
 
@@ -158,7 +148,7 @@ fn root_leaves_no_file_that_the_owner_cannot_use() {
     }
     let (ok, text) = run(&mut program(root.path(), "restore --from=b/log --dir=data"));
     assert!(ok, "{text}");
-    for path in files(&data).keys() {
+    for path in tree(&data).keys() {
         assert_eq!(path.metadata().unwrap().uid(), 65_534, "{}", path.display());
     }
     fs::write(data.join("cluster"), "").unwrap();

@@ -13,6 +13,7 @@
 //! `HARDLOG_SHORTAGE_STRIDE` is the distance between the calls that `tests/shortages` samples. With
 //! `HARDLOG_REQUIRE_PROGRAMS=1`, tests outside `tests/all` fail if a program is missing.
 
+pub mod files;
 pub mod payloads;
 mod releases;
 // The engine's own tests use this crate, so it cannot depend on the engine.

@@ -1,11 +1,8 @@
 //! Compressed and encrypted directories: which commands need the key, and what they do with it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, fs, path::Path};
 
+use hardlog_effort::files::tree;
 use serde_json::Value;
 
 use crate::{
@@ -83,19 +80,6 @@ pub(crate) fn set_up() -> tempfile::TempDir {
     succeed(path, "export log --key-file a --plaintext -o log.json");
     succeed(path, "snapshot export log --key-file a --plaintext -o snapshot.json");
     home
-}
-
-/// Returns the contents of all files below `dir`. Directories are listed with no contents.
-pub(crate) fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut all = BTreeMap::new();
-    for entry in fs::read_dir(dir).expect("list the directory") {
-        let path = entry.expect("read the directory entry").path();
-        if path.is_dir() {
-            all.extend(tree(&path));
-        }
-        all.insert(path.clone(), fs::read(&path).unwrap_or_default());
-    }
-    all
 }
 
 /// Returns the commands directly below `parent`, as the help lists them.

@@ -10,12 +10,9 @@ use std::{
 };
 
 use hardlog::{Log, internal::layout::segment_name};
+use hardlog_effort::files::tree;
 
-use crate::{
-    code, directories as logs, drills, installed,
-    keys::{succeed, tree},
-    text, tool,
-};
+use crate::{code, directories as logs, drills, installed, keys::succeed, text, tool};
 
 /// Starts `command new`, and returns once it is waiting for the rest of `export` in `staging`.
 fn start(home: &Path, command: &str, export: &str, staging: &str) -> Child {

@@ -7,9 +7,10 @@ use hardlog::{
     fs::{Dir, sim::SimFs},
     internal::{self, DumpOptions, DumpRow, layout::segment_name},
 };
+use hardlog_effort::{files::contains, files::tree};
 use serde_json::Value;
 
-use crate::{code, directories as logs, forge::Forge, keys::tree, text, tool};
+use crate::{code, directories as logs, forge::Forge, text, tool};
 
 /// The mode of a test log. An encrypted one has the name of its key file.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -120,11 +121,7 @@ pub(crate) fn invalid_envelope() -> SimFs {
 
 /// Returns whether any file below `dir` holds application data in clear.
 pub(crate) fn contains_plaintext(dir: &Path) -> bool {
-    let mut paths = fs::read_dir(dir).expect("list the directory").flatten().map(|it| it.path());
-    paths.any(|path| match fs::read(&path) {
-        Ok(bytes) => bytes.split(|byte| *byte == b'c').any(|rest| rest.starts_with(b"anary")),
-        Err(_) => contains_plaintext(&path),
-    })
+    contains(dir, "canary")
 }
 
 /// Runs a command with both keys and returns its JSON output.

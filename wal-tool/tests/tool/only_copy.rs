@@ -5,13 +5,14 @@ use std::{fs, path::Path};
 use hardlog::{
     Class, DataLoss, EntryId, Error, Groups, Log, error::GroupError, internal::layout::segment_name,
 };
+use hardlog_effort::files::tree;
 
 use crate::{
     code, codes,
     copies::{PAYLOAD, cut_in_payload, record_lost_votes},
     directories as logs,
     drills::{apply, set_up},
-    keys::{json, succeed, tree},
+    keys::{json, succeed},
     text, tool,
 };
 

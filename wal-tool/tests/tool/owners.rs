@@ -9,9 +9,11 @@ use std::{
     process::{Command, Output},
 };
 
+use hardlog_effort::files::tree;
+
 use crate::{
     TOOL, code, directories as logs,
-    keys::{json, succeed, tree},
+    keys::{json, succeed},
     text,
 };
 

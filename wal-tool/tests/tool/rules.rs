@@ -15,11 +15,12 @@ use std::{
 };
 
 use hardlog::{EntryId, Log, fs::sim::SimFs};
+use hardlog_effort::files::tree;
 use serde_json::Value;
 
 use crate::{
     TOOL, code, directories as logs, installed,
-    keys::{COMMANDS, succeed, tree},
+    keys::{COMMANDS, succeed},
     modes::{Kind, damage_entry, home_with_keys, single},
     run, text,
 };

@@ -3,12 +3,13 @@
 use std::{fs, path::Path};
 
 use hardlog::{Batch, Class, DataLoss, EntryId, Groups, Log, Options};
+use hardlog_effort::files::tree;
 use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
 
 use crate::{
     code,
     drills::{apply, set_up},
-    keys::{succeed, tree},
+    keys::succeed,
     text, tool,
 };
 

@@ -7,12 +7,14 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{Read, Write},
     path::Path,
+    path::PathBuf,
     process::{Child, Command, Stdio},
     sync::{Arc, Mutex},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
+use hardlog_effort::files::tree;
 use rustix::{
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
     termios::{Winsize, tcsetwinsize},
@@ -118,20 +120,9 @@ impl Terminal {
     }
 }
 
-/// Returns the path and contents of every file except `LOCK`, which even a refused repair may
-/// write.
-fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
-    let mut all = Vec::new();
-    for sub in ["", "snapshots", "tmp", "quarantine"] {
-        for entry in fs::read_dir(dir.join(sub)).into_iter().flatten() {
-            let path = entry.expect("read the directory entry").path();
-            if path.is_file() && !path.ends_with("LOCK") {
-                all.push((path.display().to_string(), fs::read(&path).expect("read the file")));
-            }
-        }
-    }
-    all.sort();
-    all
+/// Returns everything below `dir`, except for the lock file.
+fn file_contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    tree(dir).into_iter().filter(|(path, _)| path.is_file() && !path.ends_with("LOCK")).collect()
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use hardlog_effort::payloads::Payloads;
+use hardlog_effort::{files::tree, payloads::Payloads};
 use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
 use serde_json::json;
 
@@ -64,7 +64,7 @@ fn a_restored_backup_has_the_file_that_some_applications_look_for() {
 
 /// Flips a bit in the last copy of `stored` in each file.
 fn corrupt(dir: &Path, stored: &[u8]) {
-    for (path, mut bytes) in keys::tree(dir) {
+    for (path, mut bytes) in tree(dir) {
         if let Some(at) = bytes.windows(stored.len()).rposition(|part| part == stored) {
             bytes[at + stored.len() - 1] ^= 1;
             fs::write(path, bytes).expect("write the file");

@@ -1,8 +1,9 @@
 //! Imports into and out of encrypted directories, through the program.
 
-use std::{fs, io::Write, path::Path, process::Command};
+use std::{fs, io::Write, process::Command};
 
 use hardlog::{Batch, Class, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options};
+use hardlog_effort::files::contains;
 use tempfile::TempDir;
 
 use crate::fixtures::{append, entry, hard_state, local_state, open, put};
@@ -27,13 +28,6 @@ fn run(dir: &TempDir, arguments: &str) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 
-fn has_canary(path: &Path) -> bool {
-    match fs::read_dir(path) {
-        Ok(mut entries) => entries.any(|entry| has_canary(&entry.unwrap().path())),
-        Err(_) => String::from_utf8_lossy(&fs::read(path).unwrap()).contains(CANARY),
-    }
-}
-
 #[test]
 fn a_raft_engine_directory_is_imported_in_the_requested_mode() {
     let dir = with_keys();
@@ -52,7 +46,7 @@ fn a_raft_engine_directory_is_imported_in_the_requested_mode() {
             run(&dir, &format!("engine {to} --voters 1 --no-spill-dir {flags}")),
             (0, String::new())
         );
-        assert_eq!(has_canary(&dir.path().join(to)), mode != Mode::Encrypted);
+        assert_eq!(contains(&dir.path().join(to), CANARY), mode != Mode::Encrypted);
         assert_eq!(Groups::open(dir.path().join(log), options).unwrap().0.mode(), mode);
     }
     assert_eq!(run(&dir, "engine d --no-spill-dir --plaintext").0, 2);
@@ -88,7 +82,7 @@ fn encrypted_logs_are_merged_under_another_key_and_decrypted_only_on_request() {
         ("plain", "--plaintext --source-key-file 1.key", Options::new()),
     ] {
         assert_eq!(run(&dir, &format!("--logs logs {to} {flags}")), (0, String::new()));
-        assert_eq!(has_canary(&dir.path().join(to)), to == "plain");
+        assert_eq!(contains(&dir.path().join(to), CANARY), to == "plain");
         let (groups, _) = Groups::open(dir.path().join(to), options).unwrap();
         for log in [3, 4].map(|id| groups.get(id).unwrap()) {
             assert_eq!(

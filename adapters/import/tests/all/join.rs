@@ -1,18 +1,13 @@
 //! `join_logs` merges single logs into one directory.
 
-use std::{
-    fs,
-    io::Write,
-    path::{Path, PathBuf},
-    process::Command,
-    sync::Arc,
-};
+use std::{fs, io::Write, path::Path, process::Command, sync::Arc};
 
 use hardlog::{
     Batch, Class, Entry, EntryId, Groups, HardState, Log, Options,
     fs::{DiskFs, Fs},
     repair::{self, ApplyOptions, RepairOptions},
 };
+use hardlog_effort::files::with_extension;
 use hardlog_import::{Error, join_logs};
 
 /// A log that was trimmed, with a snapshot and slots of both classes.
@@ -136,21 +131,12 @@ fn a_directory_that_holds_further_groups_is_refused() {
     assert_eq!(imported.iter().map(|group| group.id).collect::<Vec<_>>(), [3]);
 }
 
-/// The files with this extension in `dir`, in order.
-fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
-    let all = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let mut found: Vec<_> =
-        all.filter(|path| path.extension().is_some_and(|e| e == extension)).collect();
-    found.sort();
-    found
-}
-
 #[test]
 fn a_log_that_may_have_lost_a_vote_is_skipped_and_no_empty_target_is_created() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
     written(&from, 3);
-    let newest = files(&from.join("3"), "wal").pop().unwrap();
+    let newest = with_extension(&from.join("3"), "wal").pop().unwrap();
     fs::OpenOptions::new().write(true).open(newest).unwrap().set_len(100_001).unwrap();
     for _before_and_after_the_first_open in 0..2 {
         let error = join_logs(&from, &to).unwrap_err();
@@ -184,7 +170,7 @@ fn a_corrupt_snapshot_is_reported_with_its_path_in_the_source() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
     written(&from, 3);
-    let snapshot = files(&from.join("3/snapshots"), "snap").remove(0);
+    let snapshot = with_extension(&from.join("3/snapshots"), "snap").remove(0);
     let mut bytes = fs::read(&snapshot).unwrap();
     let at = bytes.windows(8).position(|window| window == b"state of").unwrap();
     bytes[at] ^= 1;

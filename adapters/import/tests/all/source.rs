@@ -8,6 +8,7 @@ use std::{
 };
 
 use hardlog::{Log, Options};
+use hardlog_effort::files::with_extension;
 use hardlog_import::{Error, Group, ImportOptions, import, import_with};
 use raft_engine::{Config, Engine, Version};
 
@@ -27,11 +28,7 @@ fn written(dir: &Path) {
 }
 
 fn logs(dir: &Path) -> Vec<PathBuf> {
-    let all = fs::read_dir(dir).unwrap().map(|found| found.unwrap().path());
-    let mut logs: Vec<_> =
-        all.filter(|path| path.extension() == Some("raftlog".as_ref())).collect();
-    logs.sort();
-    logs
+    with_extension(dir, "raftlog")
 }
 
 /// The contents, timestamps and link counts of a directory and its files.

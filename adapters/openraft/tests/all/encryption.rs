@@ -1,8 +1,9 @@
 //! The adapter on an encrypted log.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use hardlog::{MasterKey, Options};
+use hardlog_effort::files::contains;
 use hardlog_openraft::{
     Bincode, SnapshotDigest, open_log,
     v0_10::{LogStore, StateMachine, receive_verified},
@@ -33,13 +34,6 @@ fn open(dir: &Path, keys: &[u8]) -> (LogStore<C, Bincode>, StateMachine<C, Lines
     (store, machine)
 }
 
-fn has_canary(path: &Path) -> bool {
-    match fs::read_dir(path) {
-        Ok(mut entries) => entries.any(|entry| has_canary(&entry.unwrap().path())),
-        Err(_) => String::from_utf8_lossy(&fs::read(path).unwrap()).contains(CANARY),
-    }
-}
-
 #[test]
 fn a_plain_leaders_snapshot_and_entries_are_stored_encrypted_and_survive_a_key_rotation() {
     let (plain, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -56,7 +50,7 @@ fn a_plain_leaders_snapshot_and_entries_are_stored_encrypted_and_survive_a_key_r
         now(store.append([entry(1, 1, 100)], IOFlushed::noop())).unwrap();
         now(store.save_vote(&vote)).unwrap();
     }
-    assert!(has_canary(plain.path()) && !has_canary(dir.path()));
+    assert!(contains(plain.path(), CANARY) && !contains(dir.path(), CANARY));
     assert!(matches!(open_log(&dir, options(&[2])), Err(hardlog::Error::Key { .. })));
     for keys in [&[2, 1][..], &[2]] {
         let (mut store, mut follower) = open(dir.path(), keys);

@@ -1,8 +1,7 @@
 //! The adapter on an encrypted log.
 
-use std::{fs, path::Path};
-
 use hardlog::{MasterKey, Options};
+use hardlog_effort::files::contains;
 use hardlog_raft_rs::{LogStorage, Update, open_log, raft::Storage};
 
 use super::fixtures::{all_entries, hard_state, options, snapshot, voters, with_data};
@@ -11,13 +10,6 @@ const CANARY: &str = "canary-4f1c";
 
 fn encrypted(keys: &[u8]) -> Options {
     options().compression(true).keys(keys.iter().map(|byte| MasterKey::new([*byte; 32])))
-}
-
-fn has_canary(path: &Path) -> bool {
-    match fs::read_dir(path) {
-        Ok(mut entries) => entries.any(|entry| has_canary(&entry.unwrap().path())),
-        Err(_) => String::from_utf8_lossy(&fs::read(path).unwrap()).contains(CANARY),
-    }
 }
 
 #[test]
@@ -33,7 +25,7 @@ fn a_ready_is_stored_encrypted_and_read_back_after_a_key_rotation() {
         dir
     };
     let dir = written(encrypted(&[1]));
-    assert!(has_canary(written(options()).path()) && !has_canary(dir.path()));
+    assert!(contains(written(options()).path(), CANARY) && !contains(dir.path(), CANARY));
     assert!(matches!(open_log(&dir, encrypted(&[2])), Err(hardlog::Error::Key { .. })));
     for keys in [&[2, 1][..], &[2]] {
         let storage = LogStorage::new(open_log(&dir, encrypted(keys)).unwrap().0).unwrap();

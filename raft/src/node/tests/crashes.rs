@@ -1,6 +1,8 @@
 //! Tests that kill and restart nodes.
 
-use std::{fs, net::TcpListener, path::Path, time::Duration};
+use std::{fs, net::TcpListener, time::Duration};
+
+use hardlog_effort::files::copy_dir;
 
 use super::{
     cluster::{Cluster, Journal, propose, until},
@@ -178,19 +180,6 @@ fn a_start_on_an_empty_directory_does_not_lock_out_the_real_one() {
     assert_eq!(cluster.commands(3), ["before", "after"]);
 }
 
-/// Copies a directory recursively.
-pub(super) fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to),
-            false => drop(fs::copy(entry.path(), to).unwrap()),
-        }
-    }
-}
-
 fn stop_all(cluster: &mut Cluster) {
     cluster.agree();
     (1..=3).for_each(|id| cluster.shutdown(id));
@@ -202,14 +191,14 @@ fn a_directory_that_was_rolled_back_by_one_start_is_refused() {
     cluster.write("a 1");
     stop_all(&mut cluster);
     let (dir, kept) = (cluster.dir(1), cluster.dir(100));
-    copy(&dir, &kept);
+    copy_dir(&dir, &kept);
     (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("a 2");
     await_outdated(&cluster, 1, &kept);
     stop_all(&mut cluster);
     for start in 1..=3 {
         fs::remove_dir_all(&dir).unwrap();
-        copy(&kept, &dir);
+        copy_dir(&kept, &dir);
         (1..=3).filter(|id| *id == 1 || start == 1).for_each(|id| cluster.restart(id));
         until("the peers reject the node", || cluster.status(1).disowned_by.is_some());
         cluster.write(&format!("without it {start}"));
@@ -224,13 +213,13 @@ fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
     (0..9).for_each(|i| drop(cluster.write(&format!("command {i}."))));
     stop_all(&mut cluster);
     let (dir, kept) = (cluster.dir(1), cluster.dir(100));
-    copy(&dir, &kept);
+    copy_dir(&dir, &kept);
     (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("later");
     await_outdated(&cluster, 1, &kept);
     stop_all(&mut cluster);
     fs::remove_dir_all(&dir).unwrap();
-    copy(&kept, &dir);
+    copy_dir(&kept, &dir);
     (2..=3).for_each(|id: NodeId| corrupt_payload(&cluster.dir(id), "command 5."));
     (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("end");
@@ -264,7 +253,7 @@ fn a_copy_that_was_started_elsewhere_does_not_stop_the_node() {
     cluster.agree();
     cluster.shutdown(1);
     let kept = cluster.dir(100);
-    copy(&cluster.dir(1), &kept);
+    copy_dir(&cluster.dir(1), &kept);
     for _ in 0..3 {
         let listener = Some(TcpListener::bind("127.0.0.1:0").unwrap());
         let config = NodeConfig { dir: kept.clone(), listener, ..cluster.config(1) };

@@ -3,10 +3,10 @@
 use std::{fs, net::TcpListener};
 
 use hardlog::{Batch, Log, LogId};
+use hardlog_effort::files::copy_dir;
 
 use super::{
     cluster::{Cluster, Journal, propose, until},
-    crashes::copy,
     records::await_recorded,
 };
 use crate::{
@@ -92,7 +92,7 @@ fn a_retired_copy_takes_neither_the_messages_nor_the_address_of_a_moved_member()
     cluster.lead(1);
     cluster.shutdown(3);
     let old = NodeConfig { dir: cluster.dir(100), ..cluster.config(3) };
-    copy(&cluster.dir(3), &old.dir);
+    copy_dir(&cluster.dir(3), &old.dir);
     identity::mark_rejected(&mut open(&cluster, 100), 1);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let moved = listener.local_addr().unwrap();

@@ -9,10 +9,11 @@ use std::{
     process::{Command, Output},
 };
 
+use hardlog_effort::files::tree;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{TOOL, fixtures, keys::tree};
+use crate::{TOOL, fixtures};
 
 /// The digits after each of these texts are masked.
 const VARYING: [&str; 9] = [
