@@ -244,10 +244,9 @@ fn read_if_file(path: &Path) -> Option<Vec<u8>> {
 fn oversized_import_lines_are_refused_within_a_memory_cap() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
-    File::create(home.join("long"))
-        .expect("create the file")
-        .set_len(3 << 30)
-        .expect("set the file length");
+    fs::write(home.join("long"), vec![b'x'; 49 << 20]).expect("write the file");
+    let long = File::options().write(true).open(home.join("long")).expect("open the file");
+    long.set_len(3 << 30).expect("set the file length");
     fs::write(home.join("wide"), format!("[{}0]\n", "[0],".repeat(8 << 20)))
         .expect("write the file");
     for command in ["import", "snapshot import"] {
