@@ -8,7 +8,6 @@ use std::convert::Infallible;
 use crate::{
     batch::{Op, Slot, SnapshotMark, lone::LoneEntry, one_or_many::OneOrMany},
     entry::{Entry, EntryId, Index},
-    envelope::Mode,
     hard_state::HardState,
 };
 
@@ -70,18 +69,13 @@ pub(crate) fn try_for_each_change<E>(
     for op in ops {
         let change = match op {
             Op::Entries(entries) => {
-                for run in runs(entries, 0) {
+                for run in runs(entries) {
                     visit(run)?;
                 }
                 continue;
             }
             Op::Stored(stored) => {
-                runs(stored.entries(), 0).try_for_each(&mut visit)?;
-                continue;
-            }
-            Op::Uncompressed(entries) => {
-                let overhead = Mode::Compressed.envelope_overhead() as u64;
-                runs(entries, overhead).try_for_each(&mut visit)?;
+                runs(stored.entries()).try_for_each(&mut visit)?;
                 continue;
             }
             // The changes of a usual Ready get their own calls, which are inlined for that kind.
@@ -106,16 +100,16 @@ pub(crate) fn try_for_each_change<E>(
     Ok(())
 }
 
-/// Splits entries into runs. Each payload is stored with `overhead` more bytes.
+/// Splits entries into runs.
 #[inline(always)]
-fn runs(entries: &[Entry], overhead: u64) -> impl Iterator<Item = Change> {
+fn runs(entries: &[Entry]) -> impl Iterator<Item = Change> {
     let is_consecutive =
         |a: &Entry, b: &Entry| b.id == EntryId { index: a.id.index.wrapping_add(1), ..a.id };
     entries.chunk_by(is_consecutive).map(move |run| {
         Change::Entries(AppendedRun {
             first: run[0].id,
             count: run.len() as u64,
-            bytes: run.iter().map(|entry| entry.payload.len() as u64 + overhead).sum(),
+            bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
             lone: None,
         })
     })

@@ -8,8 +8,6 @@ use std::sync::LazyLock;
 use byteorder::{ByteOrder, LittleEndian as LE};
 use crc32fast::Hasher;
 
-use crate::envelope::COMPRESS_LEN_MIN;
-
 static FRESH: LazyLock<Hasher> = LazyLock::new(Hasher::new);
 
 /// Returns a hasher in its initial state.
@@ -42,21 +40,6 @@ pub(super) fn hash_all<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> u32 {
     sum.finalize()
 }
 
-/// Given the `crc` of `len` bytes, returns the CRC-32 of a zero byte followed by them.
-///
-/// A CRC is linear, so the difference between the two depends only on the length.
-///
-/// # Panics
-/// If `len` is at least [`COMPRESS_LEN_MIN`].
-#[inline]
-pub(super) fn after_zero(crc: u32, len: usize) -> u32 {
-    static DIFFERENCES: LazyLock<[u32; COMPRESS_LEN_MIN]> = LazyLock::new(|| {
-        let zeros = [0; COMPRESS_LEN_MIN];
-        std::array::from_fn(|len| hash(&zeros[..len]) ^ hash(&zeros[..=len]))
-    });
-    crc ^ DIFFERENCES[len]
-}
-
 /// Computes the CRC of `salt`, `offset` and `rest`. For a batch, `rest` runs from byte 8 to the end
 /// of the sections.
 pub(super) fn header_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
@@ -74,17 +57,4 @@ pub(super) fn header_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
     hasher.update(&buf[..SEED]);
     hasher.update(rest);
     hasher.finalize()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_crc_after_a_zero_byte_is_right_for_every_length() {
-        let bytes: Vec<u8> = (0..=u8::MAX).cycle().step_by(7).take(COMPRESS_LEN_MIN).collect();
-        for len in 0..COMPRESS_LEN_MIN {
-            assert_eq!(after_zero(hash(&bytes[1..=len]), len), hash(&bytes[..=len]), "{len}");
-        }
-    }
 }

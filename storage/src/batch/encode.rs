@@ -11,15 +11,13 @@ use super::{
     pack::{Unpacked, is_too_short},
     packed::{PACKED_PREFIX_LEN, SourceBlock},
     pad8, padded_end, section_field,
-    section_writer::{
-        SectionWriter, UNCOMPRESSED_PREFIX, WITHIN_LIMIT, mark_words, pair, slot_words,
-    },
+    section_writer::{SectionWriter, WITHIN_LIMIT, mark_words, pair, slot_words},
     vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload, spare_capacity},
 };
 use crate::{
     batch::{groups::GroupNumber, state::LogState, stored::StoredEntries},
     entry::Entry,
-    envelope::{BlockCompressor, Mode},
+    envelope::BlockCompressor,
     error::{Error, Result},
     hard_state::{HardState, data_loss::DataLoss},
 };
@@ -72,12 +70,6 @@ impl Bodies for Op<'_> {
             Self::Refill(entry) => entry.for_each_body(visit),
             Self::Stored(stored) | Self::StoredRefill(stored) => {
                 stored.entries.for_each_body(visit)
-            }
-            Self::Uncompressed(entries) => {
-                for entry in *entries {
-                    visit(Body::Short(UNCOMPRESSED_PREFIX));
-                    visit(Body::Payload(&entry.payload));
-                }
             }
             Self::Meta { value, .. } => visit(Body::Short(value)),
             Self::HardState(_)
@@ -239,10 +231,6 @@ pub(super) fn op_len(op: &Op<'_>) -> u64 {
         Op::Refill(entry) => 32 + entry.payload.len() as u64,
         Op::AcknowledgeLoss => 0,
         Op::Stored(stored) => return stored_len(stored),
-        Op::Uncompressed(entries) => {
-            let overhead = entries.len() as u64 * Mode::Compressed.entry_overhead();
-            return entry_lens(entries).sum::<u64>() + overhead;
-        }
         Op::StoredRefill(one) => (32 + one.checksums.len() + one.entries[0].payload.len()) as u64,
     };
     SECTION_HEADER_LEN as u64 + content

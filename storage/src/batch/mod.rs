@@ -231,9 +231,6 @@ pub(crate) enum Op<'a> {
     AcknowledgeLoss,
     /// Like `Entries`, in the stored form of any mode.
     Stored(Box<StoredEntries>),
-    /// Like `Stored`, for short payloads in a compressed directory. The encoder builds their
-    /// envelopes.
-    Uncompressed(&'a [Entry]),
     /// Like `Refill`, in the stored form of any mode. It holds exactly one entry.
     StoredRefill(Box<StoredEntries>),
 }

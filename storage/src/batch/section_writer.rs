@@ -1,7 +1,5 @@
 //! Translates operations into sections, in the ordinary or the [compact](super::compact) form.
 
-use byteorder::{ByteOrder, LittleEndian as LE};
-
 use super::{
     Class, Op, SnapshotMark, crc,
     groups::{GroupNumber, NewGroup},
@@ -16,9 +14,6 @@ use crate::{
 
 /// The reason that a length within a batch fits in 32 bits.
 pub(super) const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
-
-/// The envelope of an uncompressed payload in a compressed directory starts with this.
-pub(super) const UNCOMPRESSED_PREFIX: &[u8] = &[0];
 
 /// Returns the word that holds two fields of 32 bits.
 pub(super) const fn pair(first: u32, second: u32) -> u64 {
@@ -64,7 +59,6 @@ pub(super) trait SectionWriter {
                 }
             }
             Op::Stored(stored) => self.stored(kind::ENTRIES, stored),
-            Op::Uncompressed(entries) => self.uncompressed(entries),
             Op::HardState(hs) => self.hard_state(hs),
             Op::Meta { key, class, value } => self.meta(*key, *class, value),
             Op::TruncateFrom(from) => self.words(kind::TRUNCATE_FROM, [*from], 0),
@@ -94,39 +88,9 @@ pub(super) trait SectionWriter {
         debug_assert_eq!(checksums.len(), 0, "there are more checksums than entries");
     }
 
-    /// Like [`Self::stored`], for payloads that get only the [`UNCOMPRESSED_PREFIX`].
-    #[inline(never)]
-    fn uncompressed(&mut self, entries: &[Entry]) {
-        for run in runs(entries) {
-            self.run_with(kind::ENTRIES, Mode::Compressed, run, |payload| {
-                let len = payload.len();
-                (UNCOMPRESSED_PREFIX.len() + len, crc::after_zero(crc::hash(payload), len))
-            });
-            // The conversion is its own inverse, so no payload is read twice.
-            let buf = self.buf();
-            let table = buf.len() - 8 * run.len();
-            for (entry, row) in run.iter().zip((table..).step_by(8)) {
-                let plain_crc = crc::after_zero(LE::read_u32(&buf[row + 4..]), entry.payload.len());
-                buf.extend_from_slice(&plain_crc.to_le_bytes());
-            }
-        }
-    }
-
     /// Writes the section for one run, up to its plaintext checksums.
     #[inline(always)]
     fn run(&mut self, kind: u16, mode: Mode, run: &[Entry]) {
-        self.run_with(kind, mode, run, |payload| (payload.len(), crc::hash(payload)));
-    }
-
-    /// Like [`Self::run`]. `stored` returns the length and the CRC of a payload's stored form.
-    #[inline(always)]
-    fn run_with(
-        &mut self,
-        kind: u16,
-        mode: Mode,
-        run: &[Entry],
-        stored: impl Fn(&[u8]) -> (usize, u32),
-    ) {
         let first = run[0].id;
         let codec = match mode {
             Mode::Plain => 0,
@@ -137,8 +101,8 @@ pub(super) trait SectionWriter {
         self.words(kind, words, (8 + mode.checksum_len()) * run.len());
         let mut end = 0;
         for entry in run {
-            let (len, crc) = stored(&entry.payload);
-            end += len;
+            end += entry.payload.len();
+            let crc = crc::hash(&entry.payload);
             self.buf().extend_from_slice(&pair(narrow(end), crc).to_le_bytes());
         }
     }

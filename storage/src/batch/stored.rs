@@ -176,9 +176,6 @@ impl Op<'_> {
     ) -> Result<()> {
         let encode = |entries| StoredEntries::encode(codec, log_id, entries).map(Box::new);
         match *self {
-            Self::Entries(ref entries) if codec.stores_uncompressed(entries) => {
-                out.push(Op::Uncompressed(entries));
-            }
             Self::Entries(ref entries) => out.push(Op::Stored(encode(entries)?)),
             Self::Refill(ref entry) => {
                 out.push(Op::StoredRefill(encode(std::slice::from_ref(entry))?));

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
     Encoding, InvalidEnvelope, Mode, SUPPORTED_FEATURES, Settings,
-    compress::{BlockCompressor, COMPRESS_LEN_MIN, compress, decompress},
+    compress::{BlockCompressor, compress, decompress},
     crypto::{BlockCipher, Secret, Xaes},
     encrypt::{
         Context, Decryptor, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, Encryptor, FORMAT_LZ4,
@@ -144,13 +144,6 @@ impl Codec {
             Scheme::Packed(compressor) if self.compression => Some(compressor),
             _ => None,
         }
-    }
-
-    /// Whether this is a compressed directory, and all of the payloads are too short to compress.
-    #[inline]
-    pub(crate) fn stores_uncompressed(&self, entries: &[Entry]) -> bool {
-        let is_short = |entry: &Entry| entry.payload.len() < COMPRESS_LEN_MIN;
-        self.mode() == Mode::Compressed && entries.iter().all(is_short)
     }
 
     /// Computes a payload's CRC, and compresses the payload if that is enabled and worthwhile.

@@ -146,14 +146,7 @@ impl Effect {
             rules::check_promises(&before.state, &self.after)?;
         }
         let has_payload = |op: &Op<'_>| {
-            matches!(
-                op,
-                Op::Entries(_)
-                    | Op::Refill(_)
-                    | Op::Stored(_)
-                    | Op::StoredRefill(_)
-                    | Op::Uncompressed(_)
-            )
+            matches!(op, Op::Entries(_) | Op::Refill(_) | Op::Stored(_) | Op::StoredRefill(_))
         };
         if ops.iter().any(has_payload) {
             return Ok(SpaceClass::Entries);

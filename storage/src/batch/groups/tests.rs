@@ -216,30 +216,6 @@ fn rewritten_and_lost_entries_round_trip() {
     assert_eq!(payloads.collect::<Vec<_>>(), [&b"five"[..], b"six", b"four"]);
 }
 
-#[cfg(feature = "compression")]
-#[test]
-fn short_payloads_are_encoded_like_their_envelopes() {
-    use crate::{
-        batch::change::changes_of_ops,
-        entry::LogId,
-        envelope::{Codec, Settings},
-    };
-    let log_id = LogId([1; 16]);
-    let settings = Settings { compression: true, creates_envelopes: true, ..Settings::default() };
-    let codec = Codec::create(&settings, log_id).unwrap();
-    let entry =
-        |(len, index): (usize, u64)| Entry::new(index, index / 3, vec![len.to_le_bytes()[0]; len]);
-    let entries: Vec<_> = [0, 1, 15, 256, 511, 0].into_iter().zip(1..).map(entry).collect();
-    let op = Op::Entries(entries.as_slice().into());
-    let mut direct = Vec::new();
-    op.push_stored(&codec, log_id, &mut direct).unwrap();
-    assert!(matches!(direct[..], [Op::Uncompressed(_)]));
-    let stored = [Op::Stored(Box::new(StoredEntries::encode(&codec, log_id, &entries).unwrap()))];
-    let encode = |ops| encode_groups(&[part(3, ops)], MAX, None).unwrap().into_vec();
-    assert_eq!(encode(&direct), encode(&stored));
-    assert_eq!(changes_of_ops(&direct), changes_of_ops(&stored));
-}
-
 #[test]
 fn the_first_marker_has_the_bytes_of_a_marker_that_lists_all_groups() {
     for count in 1..6 {

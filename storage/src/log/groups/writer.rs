@@ -192,7 +192,6 @@ fn without_empty_truncations<'a>(ops: &'a [Op<'a>], mut next: Index) -> Cow<'a, 
                 continue;
             }
             Op::Stored(stored) => next = next.wrapping_add(stored.entries().len() as u64),
-            Op::Uncompressed(entries) => next = next.wrapping_add(entries.len() as u64),
             Op::HardState(_)
             | Op::Meta { .. }
             | Op::SnapshotMark(_)
