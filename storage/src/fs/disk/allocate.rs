@@ -4,8 +4,8 @@
 //! counts on for a full disk.
 //!
 //! ext4 keeps the blocks of a failed allocation until the file is truncated, so each attempt
-//! briefly fills the disk for all other files. [`Allocator`] makes no attempt that must fail.
-//! Only the kernel knows whether a process may use the reserved blocks, so it is asked now and then.
+//! briefly fills the disk for all other files. [`Allocator`] therefore skips an attempt that exceeds
+//! all free blocks, and does not repeat a failed one at once.
 
 use std::{
     fs, io,
@@ -26,15 +26,11 @@ const FILL_LEN: usize = 64 << 10;
 /// How long an allocation is not repeated after it has exhausted a limit that the free space does
 /// not show, such as a quota.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How long the reported free space is trusted after the kernel has refused to exceed it.
-const RESERVED_PAUSE: Duration = Duration::from_secs(600);
 
 /// Allocates the files of one log.
 #[derive(Debug, Default)]
 pub(super) struct Allocator {
     last_failure: Mutex<Option<PartialAllocation>>,
-    /// When an allocation that needed reserved blocks has last failed.
-    reserved_refused_at: Mutex<Option<Instant>>,
 }
 
 /// An allocation that failed after it had taken blocks.
@@ -62,9 +58,6 @@ impl Allocator {
             let free = system::free_space(file).unwrap_or(0);
             self.check_room(file, requested, free)?;
             system::reserve(file, start..len).inspect_err(|error| {
-                if is_full(error) && is_known_to_lack(free, requested) {
-                    *lock_unpoisoned(&self.reserved_refused_at) = Some(Instant::now());
-                }
                 if let Some(errno) = Errno::from_io_error(error).filter(|_| is_full(error))
                     && allocated_len(file).is_ok_and(|now| now > allocated)
                 {
@@ -76,11 +69,7 @@ impl Allocator {
     }
 
     fn check_room(&self, file: &fs::File, requested: u64, free: u64) -> Result<(), Errno> {
-        let refused_at = *lock_unpoisoned(&self.reserved_refused_at);
-        let is_refused = refused_at.is_some_and(|at| at.elapsed() < RESERVED_PAUSE);
-        if is_known_to_lack(free, requested)
-            && system::free_space_max(file).is_some_and(|max| is_refused || max < requested)
-        {
+        if system::free_space_max(file).is_some_and(|max| is_known_to_lack(max, requested)) {
             return Err(Errno::NOSPC);
         }
         let repeated = lock_unpoisoned(&self.last_failure).filter(|last| {

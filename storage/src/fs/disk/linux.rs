@@ -290,22 +290,14 @@ pub(super) fn is_xfs(file: &fs::File) -> bool {
 
 /// Returns the bytes that are known to be available to this process on the file system of `dir`.
 pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
-    Ok(free_bytes(&fstatvfs(dir)?, false))
+    Ok(fstatvfs(dir).map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize))?)
 }
 
 /// Returns the most that an allocation by any process can get, if there is such a limit. XFS and
 /// btrfs may free the blocks of deleted files only when an allocation needs them.
 pub(super) fn free_space_max(file: &fs::File) -> Option<u64> {
-    let kind = file_system_type(file).filter(|kind| matches!(*kind, EXT4 | TMPFS))?;
-    Some(free_bytes(&fstatvfs(file).ok()?, kind == EXT4))
-}
-
-/// Counts the reserved blocks of ext4 if `has_reserved`, except the 2%, or at most 4096, that it
-/// keeps for its own metadata.
-fn free_bytes(stat: &rustix::fs::StatVfs, has_reserved: bool) -> u64 {
-    let with_reserved = stat.f_bfree.saturating_sub((stat.f_blocks / 50).min(4096));
-    let blocks = if has_reserved { stat.f_bavail.max(with_reserved) } else { stat.f_bavail };
-    blocks.saturating_mul(stat.f_frsize)
+    file_system_type(file).filter(|kind| matches!(*kind, EXT4 | TMPFS))?;
+    fstatvfs(file).ok().map(|stat| stat.f_bfree.saturating_mul(stat.f_frsize))
 }
 
 /// Returns the free blocks that a rename needs if the directory `dir` has to grow.
