@@ -2,6 +2,8 @@
 
 pub(crate) mod builder;
 mod internal;
+#[cfg(feature = "sim")]
+mod test_switches;
 
 #[doc(hidden)]
 pub use self::builder::Options;

@@ -443,19 +443,6 @@ impl Groups {
         Hold { _token: self.engine.wal().hold() }
     }
 
-    /// Rewrites the live entries of the oldest segment, so that the next rotation makes that
-    /// segment obsolete. For tests.
-    ///
-    /// # Errors
-    /// `Full`, `Io`, `Poisoned`.
-    #[doc(hidden)]
-    pub fn carry_now(&self) -> Result<()> {
-        let wal = self.engine.wal();
-        let oldest = wal.writer().groups.oldest_live(SegmentId::MAX);
-        while wal.reclaimer().rewrite_readable(oldest)? > 0 {}
-        Ok(())
-    }
-
     /// How the directory stores payloads. All groups have the same mode and data key.
     #[must_use]
     pub fn mode(&self) -> Mode {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use super::Options;
 use crate::{fs::SyncPoint, hard_state::data_loss::InheritedLoss};
 
 /// How an open by a repair differs from an application's.
@@ -23,7 +22,7 @@ impl Default for OpenArguments {
     }
 }
 
-/// The values of the hidden options, which their setters explain.
+/// The values of the options for tests, which their setters in `test_switches` explain.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TestSwitches {
     pub(crate) omitted_sync: OmittedSync,
@@ -45,56 +44,9 @@ impl Default for TestSwitches {
     }
 }
 
-impl Options {
-    /// Omits one sync, so that crash tests can show that they detect the resulting loss. It has no
-    /// effect without the Cargo feature `sim`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn omit_sync(mut self, point: SyncPoint) -> Self {
-        self.test_switches.omitted_sync = OmittedSync(Some(point));
-        self
-    }
-
-    /// Buffers batches until the next sync, as if a sync were always running. This lets
-    /// single-threaded crash tests exercise the write buffer.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn gather_always(mut self, always: bool) -> Self {
-        self.test_switches.gather_always = always;
-        self
-    }
-
-    /// Whether an open replaces a nearly empty newest segment. Crash tests cover both cases,
-    /// because their short histories would otherwise always replace it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn carry(mut self, carry: bool) -> Self {
-        self.test_switches.carry = carry;
-        self
-    }
-
-    /// The unneeded bytes of files that a small log tolerates before it shrinks. Tests lower it,
-    /// because their segments are smaller than the default of 1 MiB.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn shrink_slack(mut self, len: u64) -> Self {
-        self.test_switches.shrink_slack = len;
-        self
-    }
-
-    /// Starts no threads, so that a deterministic test can run the background tasks through
-    /// `Log::run_worker`. Callbacks run as they do without `background`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn manual_worker(mut self, manual: bool) -> Self {
-        self.test_switches.manual_worker = manual;
-        self
-    }
-}
-
 /// The sync that a crash test omits on purpose, if any.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OmittedSync(Option<SyncPoint>);
+pub(crate) struct OmittedSync(pub(super) Option<SyncPoint>);
 
 impl OmittedSync {
     /// Whether the sync at `point` is omitted. Every deliberate bug in this crate depends on this
