@@ -23,12 +23,11 @@ pub fn moved(slot: u16, to: SocketAddr) -> Reply {
     Reply::error(format!("MOVED {slot} {}", host_port(to)))
 }
 
-/// Parses the target of a MOVED error. An IPv6 address may be in brackets, as older nodes send it.
+/// Parses the target of a MOVED error.
 #[must_use]
 pub fn moved_to(text: &[u8]) -> Option<SocketAddr> {
     let to = std::str::from_utf8(text).ok()?.strip_prefix("MOVED ")?.split(' ').nth(1)?;
     let (ip, port) = to.rsplit_once(':')?;
-    let ip = ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']')).unwrap_or(ip);
     Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
 }
 
@@ -86,12 +85,10 @@ mod tests {
     }
 
     #[test]
-    fn a_redirection_to_ipv6_has_no_brackets_and_is_read_with_and_without_them() {
+    fn a_redirection_to_ipv6_has_no_brackets() {
         let to = "[::1]:6380".parse().unwrap();
         assert_eq!(moved(7, to), Reply::error("MOVED 7 ::1:6380"));
-        for text in ["MOVED 7 ::1:6380", "MOVED 7 [::1]:6380"] {
-            assert_eq!(moved_to(text.as_bytes()), Some(to), "{text}");
-        }
+        assert_eq!(moved_to(b"MOVED 7 ::1:6380"), Some(to));
         assert_eq!(moved_to(b"MOVED 7 127.0.0.1:80"), Some("127.0.0.1:80".parse().unwrap()));
         for text in ["MOVED 7", "MOVED 7 here:1", "MOVED 7 ::1:", "ASK 7 127.0.0.1:80", "\u{e9}"] {
             assert_eq!(moved_to(text.as_bytes()), None, "{text}");

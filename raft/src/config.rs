@@ -10,8 +10,9 @@ use std::time::Duration;
 const BATCH_EXTRA: u64 = 48 << 10;
 /// The most bytes of entries or of a snapshot in one message, for any valid settings.
 const MESSAGE_DATA_MAX: u64 = 256 << 20;
-/// The allowance for a message's headers and metadata, beyond its entries or snapshot chunk.
-const MESSAGE_EXTRA: u64 = 1 << 20;
+/// The largest message that a node sends or accepts, with 1 MiB for headers and metadata. It covers
+/// all valid settings, because entries may come from a node or an earlier run with other settings.
+pub(crate) const MESSAGE_BYTES_MAX: u64 = MESSAGE_DATA_MAX + (1 << 20);
 /// The default of [`Policy::request_timeout`].
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -251,13 +252,6 @@ impl Config {
     /// The bytes of entries to put in one message.
     pub(crate) fn entries_bytes_max(&self) -> u64 {
         self.append_bytes_max.min(MESSAGE_DATA_MAX)
-    }
-
-    /// The largest message that the node sends or accepts, as it is encoded. It covers all valid
-    /// settings, because entries may come from a node or an earlier run with other settings.
-    pub(crate) fn message_bytes_max(&self) -> u64 {
-        // Earlier releases send up to `append_bytes_max`, however large that is.
-        self.append_bytes_max.max(MESSAGE_DATA_MAX).saturating_add(MESSAGE_EXTRA)
     }
 
     /// The most bytes of entries or of a snapshot in one message.

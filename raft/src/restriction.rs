@@ -4,8 +4,6 @@
 //! also reports such an index, but forgets it when the log is trimmed or reset past it, although
 //! later entries may still be missing.
 //!
-//! The term of a lost tail is stored in a form that 0.1.0 at `8a02f55` reads as "do not vote".
-//!
 //! INVARIANT: every batch that trims or resets the log calls [`Restriction::store`], and only
 //! [`clear`] ends a restriction.
 

@@ -265,8 +265,7 @@ pub struct Cluster {
     pub followers: Vec<Follower>,
     /// Members that are not responding to the leader. A follower reports the leader's last notice.
     pub silent: BTreeSet<NodeId>,
-    /// When `silent` was last updated. `None` if no leader has sent it; 0.1.0 at `8a02f55` never
-    /// does.
+    /// When `silent` was last updated. `None` if no leader has sent it.
     pub silent_as_of: Option<Instant>,
     /// Members that are missing entries or a snapshot: this node, and peers that recently requested
     /// repairs from it. Any other member may hold the last copy, so do not remove one until this is

@@ -11,7 +11,7 @@
 //! 3. The grace period has expired, or an operator has ended it. This can lose committed entries.
 //!
 //! The voter enforces the rule, not the candidate. A majority without `maybe_lost` is therefore
-//! never delayed, and a candidate that runs an earlier release cannot bypass the rule.
+//! never delayed.
 //!
 //! A removed voter reports no entries after its removal, because it is in no quorum for them, and
 //! an empty log once it knows that the removal is committed.
@@ -132,7 +132,7 @@ impl<L: LogView> Core<L> {
         let no_newer = |id: EntryId| (id.term, id.index) <= (ballot.last.term, ballot.last.index);
         let mut voters = self.possible_holders();
         voters.retain(|voter| {
-            // A granted vote is a report too, and the only one that earlier releases send.
+            // A granted vote is a report too.
             let granted = ballot.candidate == self.id && self.has_granted(*voter);
             let reported = self.reported_last(*voter, ballot).is_some_and(no_newer);
             *voter != ballot.candidate && !granted && !reported

@@ -5,8 +5,7 @@
 //! behind it is. Either sends its [`PeerState`] once per heartbeat interval, and the receiver
 //! replies with its own. A healthy cluster exchanges nothing.
 //!
-//! A state may be lost, duplicated or delayed. Earlier releases ignore it, which can delay an
-//! election but never makes one unsafe.
+//! A state may be lost, duplicated or delayed. That can delay an election, but never makes one unsafe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +99,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// Infers from a Raft message whether its sender has no leader, or what the leader's commit
-    /// index is. Nodes of earlier releases send only Raft messages, and no [`PeerState`].
+    /// index is. A node sends a [`PeerState`] only if it or the receiver needs one.
     pub(super) fn observe_peer(&mut self, message: &Message) {
         match &message.body {
             Body::PreVote { .. }
@@ -128,7 +127,7 @@ impl<L: LogView> Core<L> {
             self.peers.leaderless.clear();
             // A leader that lasts may have nothing to commit.
             self.peers.grace_ended &= self.is_recent(self.peers.last_leaderless_tick);
-            // A leader of an earlier release does not reply, but would have sent entries by now.
+            // The reply may be lost, but a leader that is ahead would have sent entries by now.
             if self.leader == Some(self.id) || !self.is_recent(self.peers.last_leaderless_tick) {
                 self.record_leader_commit(self.commit);
             }

@@ -399,15 +399,6 @@ impl Runner {
             for id in core.membership().members().keys() {
                 self.transport.send_notice(*id, Notice::Silent(silent.iter().copied().collect()));
             }
-            // Earlier releases ignore `StoredAddress`, and cannot reply without an address.
-            let announces = self.peers.announced.get(&core.id()).and_then(|own| own.address);
-            if announces.is_none()
-                && let Some(own) = self.own_stored_record()
-            {
-                let send =
-                    |id: &NodeId| self.transport.send_notice(*id, Notice::Place(own.clone()));
-                silent.iter().for_each(send);
-            }
         }
     }
 

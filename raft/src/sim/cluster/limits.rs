@@ -8,6 +8,7 @@ use hardlog::{EntryId, Term};
 use super::SimCluster;
 use crate::{
     codec::encode_small,
+    config::MESSAGE_BYTES_MAX,
     message::{AppendReply, Body, Message, NodeId},
     payload::Payload,
     repair::{RepairData, RepairResponse},
@@ -83,7 +84,7 @@ impl SimCluster {
 
     fn size_limit(&self, metadata: u64) -> u64 {
         let config = &self.setting.config;
-        config.message_bytes_max().min(config.message_data_max() + HEADER_BYTES + metadata)
+        MESSAGE_BYTES_MAX.min(config.message_data_max() + HEADER_BYTES + metadata)
     }
 
     fn check_resends(&mut self, message: &Message, prev: EntryId) -> Check {
