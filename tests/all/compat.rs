@@ -2,8 +2,7 @@
 //! an expected dump, which both the engine and an independent reader must produce.
 //!
 //! That reader, `tests/fixtures/reader.py`, was written from `docs/format.md` alone. It must also
-//! read what the engine writes today. Fixtures are added but never changed: `cargo test -p
-//! hardlog-tests make_fixtures -- --ignored` writes the missing ones.
+//! read what the engine writes today. Fixtures are added but never changed.
 
 mod digests;
 mod envelopes;
@@ -32,21 +31,21 @@ fn fixtures(kind: &str) -> PathBuf {
     hardlog_tests::repository().join("tests/fixtures").join(kind)
 }
 
-/// Lists the fixtures of a kind by name. There must be at least as many as `builders`.
-fn list_fixtures(kind: &str, builders: &[FixtureBuilder]) -> Vec<(String, PathBuf)> {
+/// Lists the fixtures of a kind by name. There must be at least `count`.
+fn list_fixtures(kind: &str, count: usize) -> Vec<(String, PathBuf)> {
     let mut found: Vec<(String, PathBuf)> = fs::read_dir(fixtures(kind))
         .unwrap()
         .map(|entry| entry.unwrap())
         .map(|entry| (entry.file_name().into_string().unwrap(), entry.path()))
         .collect();
     found.sort();
-    assert!(found.len() >= builders.len(), "fixtures are missing: {found:?}");
+    assert!(found.len() >= count, "fixtures are missing: {found:?}");
     found
 }
 
 #[test]
 fn the_engine_reads_every_fixture_as_it_was_written() {
-    for (name, path) in list_fixtures("v1", &BUILDERS) {
+    for (name, path) in list_fixtures("v1", BUILDERS.len()) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         assert_eq!(dump(&load(&path.join("data"))), expected, "{name}");
     }
@@ -55,7 +54,7 @@ fn the_engine_reads_every_fixture_as_it_was_written() {
 /// A log can be moved to another machine, including one with larger blocks than it was written for.
 #[test]
 fn fixtures_read_the_same_with_any_block_size() {
-    for (name, path) in list_fixtures("v1", &BUILDERS) {
+    for (name, path) in list_fixtures("v1", BUILDERS.len()) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         let sim = load(&path.join("data"));
         for block in [16 << 10, 64 << 10] {
@@ -71,7 +70,7 @@ fn fixtures_read_the_same_with_any_block_size() {
 #[test]
 #[ignore = "slow"]
 fn a_reader_written_from_the_document_alone_agrees() {
-    for (name, path) in list_fixtures("v1", &BUILDERS) {
+    for (name, path) in list_fixtures("v1", BUILDERS.len()) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         let Some(read) = read_by_python("reader.py", &path.join("data")) else { return };
         assert_eq!(read, expected, "{name}");
@@ -97,23 +96,6 @@ fn the_independent_reader_stays_short() {
     let text = fs::read_to_string(hardlog_tests::repository().join("tests/fixtures/reader.py"));
     let lines = text.unwrap().lines().count();
     assert!(lines < READER_LINES, "{lines} lines");
-}
-
-#[test]
-#[ignore = "writes fixtures that are missing"]
-fn make_fixtures() {
-    make_missing("v1", &BUILDERS, dump);
-}
-
-fn make_missing(kind: &str, builders: &[FixtureBuilder], dump: fn(&SimFs) -> String) {
-    for (name, make) in builders {
-        let dir = fixtures(kind).join(name);
-        if !dir.exists() {
-            let sim = make();
-            store(&sim, &dir.join("data"));
-            fs::write(dir.join("expected.txt"), dump(&sim)).unwrap();
-        }
-    }
 }
 
 fn read_by_python(script: &str, dir: &Path) -> Option<String> {
@@ -397,7 +379,7 @@ fn lost_vote() -> SimFs {
 #[test]
 fn only_the_fixture_with_a_record_of_lost_data_reports_one() {
     let mut refused = Vec::new();
-    for (name, path) in list_fixtures("v1", &BUILDERS) {
+    for (name, path) in list_fixtures("v1", BUILDERS.len()) {
         let Ok((log, _)) = Log::open_on(Arc::new(load(&path.join("data"))), options()) else {
             refused.push(name);
             continue;

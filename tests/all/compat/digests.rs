@@ -1,35 +1,24 @@
 //! Format compatibility for digests: their fixtures in `tests/fixtures/digests/`, and the first
 //! segment with digests in a log of an earlier release.
-//!
-//! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
 
 use std::{fs, path::Path, sync::Arc};
 
 use hardlog::{
-    Batch, Class, Entry, Groups, Log, OnDamage,
+    Groups, Log, OnDamage,
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
     },
     repair::{ApplyOptions, RepairOptions, apply},
 };
-use hardlog_effort::{budget, payloads::Payloads};
+use hardlog_effort::budget;
 use hardlog_tests::evidence::{self, DIGESTS};
 
 use super::{
-    FixtureBuilder, append, entries, entry,
+    append, entries, entry,
     envelopes::{features, options_for},
-    find, groups, list_fixtures, load, make_missing, options, read_by_python,
+    find, groups, list_fixtures, load, options, read_by_python,
 };
-
-const BUILDERS: [FixtureBuilder; 6] = [
-    ("all-kinds", super::all_kinds),
-    ("recycled", super::reused_file),
-    ("groups", groups::all_kinds),
-    ("packed", super::packed::all_kinds),
-    ("encrypted", super::envelopes::encrypted),
-    ("torn-with-equal-crcs", torn_with_equal_crcs),
-];
 
 /// The kinds of fixtures that earlier releases have written.
 const EARLIER_KINDS: [&str; 4] = ["v1", "groups", "envelopes", "packed"];
@@ -39,7 +28,7 @@ const ENCRYPTED: u64 = 4;
 
 #[test]
 fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
-    for (name, path) in list_fixtures("digests", &BUILDERS) {
+    for (name, path) in list_fixtures("digests", 6) {
         check_fixture(&name, &path);
     }
 }
@@ -81,7 +70,7 @@ fn open_and_append(sim: &SimFs) -> hardlog::Result<()> {
 #[test]
 fn every_earlier_fixture_gets_digests_and_survives_a_power_cut_at_each_step() {
     let mut upgraded_count = 0;
-    for (name, path) in EARLIER_KINDS.into_iter().flat_map(|kind| list_fixtures(kind, &[])) {
+    for (name, path) in EARLIER_KINDS.into_iter().flat_map(|kind| list_fixtures(kind, 1)) {
         let original = load(&path.join("data"));
         assert_eq!(features(&original) & DIGESTS, 0, "{name}");
         let Ok(before) = open(&original.kill_image()).map(|groups| contents(&groups)) else {
@@ -128,40 +117,7 @@ fn a_repair_of_a_log_without_digests_writes_them() {
     assert_eq!(contents(&open(&sim).unwrap())[0].len(), 4);
 }
 
-#[test]
-#[ignore = "writes fixtures that are missing"]
-fn make_fixtures() {
-    make_missing("digests", &BUILDERS, dump);
-}
-
 pub(super) fn dump(sim: &SimFs) -> String {
     let dump_with = if features(sim) & GROUPS == 0 { super::dump_with } else { groups::dump_with };
     dump_with(Arc::new(sim.kill_image()), options_for(features(sim)))
-}
-
-// ---- fixture generators
-
-/// An entry and both copies of a promise in the last write have other bytes with the same CRC.
-fn torn_with_equal_crcs() -> SimFs {
-    let record = |id| Payloads::colliding(52).incompressible(id, 48);
-    let sim = SimFs::new(52);
-    let groups = Groups::create_on(Arc::new(sim.clone()), options()).unwrap();
-    let mut log = groups.add(1).unwrap();
-    for index in 1..=2 {
-        log.sync().unwrap();
-        let mut batch = Batch::new();
-        batch.append([Entry::new(index, 1, record(index))]);
-        log.write(batch.save_meta(1, Class::Promise, record(10 + index))).unwrap();
-    }
-    let killed = sim.kill_image();
-    let (name, _) = find(&killed, &Entry::new(2, 1, record(2)));
-    let mut bytes = killed.read_file(Dir::Root, &name).unwrap();
-    for written in [record(2), record(12)] {
-        let offsets: Vec<_> = hardlog_tests::files::find_all(&bytes, &written).collect();
-        for at in offsets {
-            bytes[at..at + written.len()].copy_from_slice(&record(0));
-        }
-    }
-    killed.write_file(Dir::Root, &name, &bytes);
-    killed
 }

@@ -1,7 +1,5 @@
 //! Format compatibility for compressed and encrypted directories. The fixtures are in
 //! `tests/fixtures/envelopes/`, and the encrypted ones open with [`CURRENT_KEY`] alone.
-//!
-//! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
 
 use std::{
     fs,
@@ -15,18 +13,10 @@ use hardlog::{
 };
 use hardlog_tests::evidence;
 
-use super::{
-    FixtureBuilder, append, entry, fixtures, groups, list_fixtures, load, make_missing, options,
-    store,
-};
+use super::{append, entry, fixtures, groups, list_fixtures, load, options, store};
 
 const FIRST_KEY: [u8; 32] = *b"the first key of the fixtures...";
 const CURRENT_KEY: [u8; 32] = *b"the second key of the fixtures..";
-
-/// The fixture `compressed` was written like `encrypted`, without keys, by a release that gave a new
-/// compressed directory envelopes.
-const BUILDERS: [FixtureBuilder; 2] =
-    [("encrypted", encrypted), ("encrypted-groups", encrypted_groups)];
 
 /// The incompatible feature bits.
 const GROUPS: u64 = 1;
@@ -38,7 +28,7 @@ const SNAPSHOT_META: &[u8] = b"members 1 2 3";
 
 #[test]
 fn each_fixture_reads_as_it_was_written() {
-    for (name, path) in list_fixtures("envelopes", &BUILDERS) {
+    for (name, path) in list_fixtures("envelopes", 3) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         let sim = load(&path.join("data"));
         assert_eq!(dump(&sim), expected, "{name}");
@@ -86,12 +76,6 @@ fn a_compressed_directory_of_an_earlier_release_keeps_its_envelopes() {
     assert_eq!(features(&sim), ENVELOPES | evidence::DIGESTS);
     let (log, _) = Log::open_on(Arc::new(sim), options()).unwrap();
     assert_eq!(log.at(8).unwrap(), entry(8, 1, 3000));
-}
-
-#[test]
-#[ignore = "writes fixtures that are missing"]
-fn make_fixtures() {
-    make_missing("envelopes", &BUILDERS, dump);
 }
 
 /// The incompatible feature bits of the newest segment.
@@ -143,39 +127,15 @@ fn write_second_session(log: &mut Log) {
     append(log, 7..8, 1, 30);
 }
 
-fn single_log(seed: u64, first: Options, second: Options) -> SimFs {
-    let sim = SimFs::new(seed);
+/// The first segment and the snapshot have the key block of a master key that was rotated out.
+pub(super) fn encrypted() -> SimFs {
+    let sim = SimFs::new(32);
+    let (first, second) = (with_keys(&[FIRST_KEY]), with_keys(&[CURRENT_KEY, FIRST_KEY]));
     let mut log = Log::create_on(Arc::new(sim.clone()), first.compression(true)).unwrap();
     write_first_session(&mut log);
     log.close().unwrap();
     let (mut log, _) = Log::open_on(Arc::new(sim.clone()), second.carry(false)).unwrap();
     write_second_session(&mut log);
     log.close().unwrap();
-    sim
-}
-
-/// The first segment and the snapshot have the key block of a master key that was rotated out.
-pub(super) fn encrypted() -> SimFs {
-    single_log(32, with_keys(&[FIRST_KEY]), with_keys(&[CURRENT_KEY, FIRST_KEY]))
-}
-
-/// The entries of the first session have been rewritten, and their segment deleted.
-fn encrypted_groups() -> SimFs {
-    let sim = SimFs::new(33);
-    let first = with_keys(&[FIRST_KEY]).compression(true);
-    let groups = Groups::create_on(Arc::new(sim.clone()), first).unwrap();
-    write_first_session(&mut groups.add(7).unwrap());
-    append(&mut groups.add(8).unwrap(), 1..3, 2, 800);
-    groups.close().unwrap();
-    let second = with_keys(&[CURRENT_KEY, FIRST_KEY]).carry(false);
-    let (groups, _) = Groups::open_on(Arc::new(sim.clone()), second).unwrap();
-    let mut log = groups.get(7).unwrap();
-    (0..2).for_each(|_| groups.carry_now().unwrap());
-    log.rotate_now().unwrap();
-    write_second_session(&mut log);
-    append(&mut groups.default_log().unwrap(), 1..2, 1, 20);
-    log.reclaim().unwrap();
-    groups.close().unwrap();
-    assert!(!sim.names(Dir::Root).contains(&hardlog::internal::layout::segment_name(2)));
     sim
 }

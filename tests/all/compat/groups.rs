@@ -1,8 +1,6 @@
 //! Format compatibility for multi-group directories. The fixtures are in `tests/fixtures/groups/`.
 //! The independent reader, `tests/fixtures/groups.py`, was written from "Groups" in
 //! `docs/format.md`.
-//!
-//! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
 
 use std::{fs, io::Write, path::Path, sync::Arc};
 
@@ -13,7 +11,7 @@ use hardlog::{
 
 use super::{
     FixtureBuilder, PAYLOAD_OFFSET, about, append, end, entries, entry, find, list_fixtures, load,
-    make_missing, number_or_dash, place, read_by_python, store,
+    number_or_dash, place, read_by_python, store,
 };
 
 const BUILDERS: [FixtureBuilder; 5] = [
@@ -26,7 +24,7 @@ const BUILDERS: [FixtureBuilder; 5] = [
 
 #[test]
 fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
-    for (name, path) in list_fixtures("groups", &BUILDERS) {
+    for (name, path) in list_fixtures("groups", BUILDERS.len()) {
         let (data, expected) =
             (path.join("data"), fs::read_to_string(path.join("expected.txt")).unwrap());
         let sim = load(&data);
@@ -51,12 +49,6 @@ fn the_second_reader_reads_what_the_engine_writes_today() {
         let Some(read) = read_by_python("groups.py", &dir) else { return };
         assert_eq!(read, dump(&sim), "{name}");
     }
-}
-
-#[test]
-#[ignore = "writes fixtures that are missing"]
-fn make_fixtures() {
-    make_missing("groups", &BUILDERS, dump);
 }
 
 /// Dumps a copy of the directory in the output format of the Python reader.

@@ -3,7 +3,7 @@
 //!
 //! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
 
-use std::sync::Arc;
+use std::{fs, sync::Arc};
 
 use hardlog::{
     Groups,
@@ -12,12 +12,16 @@ use hardlog::{
 };
 use hardlog_tests::evidence;
 
-use super::{FixtureBuilder, append, digests, groups, list_fixtures, load, make_missing, options};
+use super::{
+    FixtureBuilder, append, digests, fixtures, groups, list_fixtures, load, options, store,
+};
 
-const BUILDERS: [FixtureBuilder; 7] = [
+const BUILDERS: [FixtureBuilder; 9] = [
     ("all-kinds", super::all_kinds),
     ("recycled", super::reused_file),
     ("groups", groups::all_kinds),
+    ("packed", super::packed::all_kinds),
+    ("encrypted", super::envelopes::encrypted),
     ("tagged-marker", tagged_marker),
     ("lost-last-page", lost_last_page),
     ("cut-at-a-page", cut_at_a_page),
@@ -29,7 +33,7 @@ const GUARDED_END: (u8, usize) = (4, 16);
 
 #[test]
 fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
-    for (name, path) in list_fixtures("guarded-end", &BUILDERS) {
+    for (name, path) in list_fixtures("guarded-end", BUILDERS.len()) {
         let sim = load(&path.join("data"));
         let newest = evidence::segments(&sim).pop().unwrap().name;
         let (bit, at) = GUARDED_END;
@@ -41,7 +45,14 @@ fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
 #[test]
 #[ignore = "writes fixtures that are missing"]
 fn make_fixtures() {
-    make_missing("guarded-end", &BUILDERS, digests::dump);
+    for (name, make) in BUILDERS {
+        let dir = fixtures("guarded-end").join(name);
+        if !dir.exists() {
+            let sim = make();
+            store(&sim, &dir.join("data"));
+            fs::write(dir.join("expected.txt"), digests::dump(&sim)).unwrap();
+        }
+    }
 }
 
 // ---- fixture generators

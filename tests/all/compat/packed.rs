@@ -1,28 +1,15 @@
 //! Format compatibility for packed batches. The fixtures are in `tests/fixtures/packed/`. The
 //! independent reader, `tests/fixtures/groups.py`, reads those that have groups.
-//!
-//! `cargo test -p hardlog-tests make_fixtures -- --ignored` writes the missing fixtures.
 
 use std::{fs, io::Write, sync::Arc};
 
 use hardlog::{
-    Batch, Class, Entry, EntryId, GroupBatch, Groups, HardState, Log, OnDamage, Options,
+    Batch, Class, Entry, EntryId, GroupBatch, Groups, HardState, OnDamage, Options,
     fs::{Dir, sim::SimFs},
 };
 use hardlog_tests::mode::noise;
 
-use super::{
-    FixtureBuilder, append, entry, envelopes::features, find, groups, list_fixtures, load,
-    make_missing, read_by_python, store,
-};
-
-const BUILDERS: [FixtureBuilder; 5] = [
-    ("switched-on", switched_on),
-    ("all-kinds", all_kinds),
-    ("damaged-block", damaged_block),
-    ("lone-entries", lone_entries),
-    ("slot-patches", slot_patches),
-];
+use super::{entry, envelopes::features, find, groups, list_fixtures, load, read_by_python, store};
 
 /// The incompatible feature bits.
 const GROUPS: u64 = 1;
@@ -30,7 +17,7 @@ const PACKED: u64 = 8;
 
 #[test]
 fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
-    for (name, path) in list_fixtures("packed", &BUILDERS) {
+    for (name, path) in list_fixtures("packed", 5) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         let sim = load(&path.join("data"));
         assert_eq!(features(&sim) & !GROUPS, PACKED, "{name}");
@@ -49,7 +36,7 @@ fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
 fn the_fixtures_with_groups_have_the_bit_for_sound_rows() {
     const COMPATIBLE_FEATURES: usize = 16;
     const SOUND_ROWS: u8 = 2;
-    for (name, path) in list_fixtures("packed", &BUILDERS) {
+    for (name, path) in list_fixtures("packed", 5) {
         let sim = load(&path.join("data"));
         let newest = hardlog_tests::evidence::segments(&sim).pop().unwrap();
         let header = sim.read_file(Dir::Root, &newest.name).unwrap();
@@ -70,7 +57,7 @@ fn the_second_reader_reads_what_the_engine_writes_today() {
 
 #[test]
 fn an_index_file_of_version_3_locates_entries_without_their_batch_header() {
-    let mut fixtures = list_fixtures("packed", &BUILDERS).into_iter();
+    let mut fixtures = list_fixtures("packed", 5).into_iter();
     let sim = load(&fixtures.find(|(name, _)| *name == "lone-entries").unwrap().1.join("data"));
     let (groups, _) = Groups::open_on(Arc::new(sim.clone()), options()).unwrap();
     for segment in hardlog_tests::evidence::segments(&sim) {
@@ -84,12 +71,6 @@ fn an_index_file_of_version_3_locates_entries_without_their_batch_header() {
     }
 }
 
-#[test]
-#[ignore = "writes fixtures that are missing"]
-fn make_fixtures() {
-    make_missing("packed", &BUILDERS, dump);
-}
-
 fn dump(sim: &SimFs) -> String {
     let dump_with = if features(sim) & GROUPS == 0 { super::dump_with } else { groups::dump_with };
     dump_with(Arc::new(sim.kill_image()), options())
@@ -99,19 +80,6 @@ fn dump(sim: &SimFs) -> String {
 
 fn options() -> Options {
     Options::new().segment_size(64 << 10).background(false).on_damage(OnDamage::Faulty)
-}
-
-/// A single log that was opened without compression, with it, and without it again.
-fn switched_on() -> SimFs {
-    let sim = SimFs::new(41);
-    Log::create_on(Arc::new(sim.clone()), options()).unwrap().close().unwrap();
-    for (first, is_on) in [(1, false), (4, true), (7, false)] {
-        let options = options().carry(false).compression(is_on);
-        let (mut log, _) = Log::open_on(Arc::new(sim.clone()), options).unwrap();
-        append(&mut log, first..first + 3, 1, 900);
-        log.close().unwrap();
-    }
-    sim
 }
 
 fn created(seed: u64) -> (SimFs, Groups) {
@@ -181,22 +149,6 @@ fn damaged_block() -> SimFs {
 /// Only the entries with index 2 compress.
 fn lone_entry(key: u64, index: u64) -> Entry {
     Entry::new(index, 1, noise(key, 400).repeat(usize::try_from(index).unwrap()))
-}
-
-/// A sealed segment whose index locates the entries of a batch without blocks and of one with them.
-fn lone_entries() -> SimFs {
-    let (sim, groups) = created(44);
-    for index in 1..=2 {
-        let mut batch = GroupBatch::new();
-        for key in 1..=12 {
-            batch.replace_tail(key, [lone_entry(key, index)]);
-            batch.group(key).save_hard_state(HardState { term: 1, vote: None, commit: index });
-        }
-        groups.writer().write(&batch).unwrap();
-    }
-    groups.default_log().unwrap().rotate_now().unwrap();
-    groups.close().unwrap();
-    sim
 }
 
 /// Slot values that are as long as their base, longer, shorter or empty. That of group 7 is a new base.
