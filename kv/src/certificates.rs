@@ -180,20 +180,12 @@ impl Expiry {
     }
 }
 
-/// Checks that clients can accept the chain in `file`. Logs a warning if only some can, for example
-/// because the certificate does not name `address`, which redirects contain.
+/// Checks that clients can accept the `chain` from `file`. Logs a warning if only some can, for
+/// example because the certificate does not name `address`, which redirects contain.
 ///
 /// # Errors
 /// Fails if the leaf is outside its validity period or does not allow server authentication.
-pub fn check_for_clients(file: &Path, address: Option<IpAddr>) -> Result<(), TlsError> {
-    check_loaded_for_clients(file, &Tls::read_certificates(file)?, address)
-}
-
-/// Like [`check_for_clients`], for a chain that was already read from `file`.
-///
-/// # Errors
-/// See [`check_for_clients`].
-pub fn check_loaded_for_clients(
+pub fn check_for_clients(
     file: &Path,
     chain: &[CertificateDer<'_>],
     address: Option<IpAddr>,

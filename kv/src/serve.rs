@@ -14,7 +14,7 @@ use std::{
 use hardlog::internal::printable;
 use hardlog_kv::{
     access::Access,
-    certificates::{Certificates, Purpose, check_loaded_for_clients},
+    certificates::{Certificates, Purpose, check_for_clients},
     http,
     limits::PENDING_EXTRA,
     members::Member,
@@ -235,7 +235,7 @@ fn certificates(
     let Some(tls) = &access.tls else { return Ok(certificates) };
     if let Some(file) = &settings.access.client_tls_certificate {
         let own = settings.peers.get(settings.id).filter(|own| own.is_placed());
-        check_loaded_for_clients(file, tls.chain(), own.map(|own| own.ip))?;
+        check_for_clients(file, tls.chain(), own.map(|own| own.ip))?;
         certificates.add_loaded(Purpose::Client, file, tls.chain())?;
     }
     if let Some(file) = &settings.access.client_tls_authority {

@@ -337,7 +337,7 @@ pub fn directory(data: &[u8]) {
             ControlFlow::Continue(())
         });
     }
-    let _ = diff(&[&disk as &dyn Fs, intact]);
+    let _ = diff(&[&disk as &dyn Fs, intact], None, &[]);
     for replica in [None, Some(intact as &dyn Fs)] {
         let _ = plan(&disk, &RepairOptions { replica, ..RepairOptions::default() });
     }

@@ -14,19 +14,16 @@ pub use crate::{
     hard_state::data_loss::InheritedLoss,
     inspect::{
         advice::OnlyCopyStep,
-        diff::{
-            Conflict, DiffReport, Difference, REPLICAS_MAX, Replica, diff, diff_of_group,
-            diff_with_keys,
-        },
+        diff::{Conflict, DiffReport, Difference, REPLICAS_MAX, Replica, diff},
         dump::{
             BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness, dump,
-            dump_live, follow, follow_with_report,
+            dump_live, follow,
         },
         envelopes::check_keys,
         hex::{Field, FieldValidity, hex},
         live_entries::all_logs::{AllLogs, LogItem, OrderedLogs},
         single_file::SingleSegmentFs,
-        stats::{Count, Stats, stats, stats_of_group},
+        stats::{Count, Stats, stats},
     },
     rng::Rng,
     segment::verdict::{Row, Verdict},

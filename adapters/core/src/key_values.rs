@@ -171,14 +171,6 @@ impl<'a> Record<'a> {
         out.extend_from_slice(self.value.unwrap_or_default());
     }
 
-    /// Replaces a value in a valid `head`, if this is a put and the head has one with the same key
-    /// and the same length. Returns whether it has.
-    pub fn overwrite_in(&self, head: &mut [u8]) -> bool {
-        let Some((range, new)) = self.replaced_in(head).zip(self.value) else { return false };
-        head[range].copy_from_slice(new);
-        true
-    }
-
     /// Returns the place in `head` of the value that this put replaces, if it has the same length.
     #[inline]
     #[must_use]
@@ -285,9 +277,11 @@ mod tests {
         };
         for (old, new) in values.into_iter().flat_map(|old| values.map(|new| (old, new))) {
             let mut head = head_with(old);
-            assert!(!Record { key: b"c", value: new }.overwrite_in(&mut head));
+            assert_eq!(Record { key: b"c", value: new }.replaced_in(&head), None);
             let fits = old.is_some() && old.map(<[u8]>::len) == new.map(<[u8]>::len);
-            assert_eq!(Record { key: b"b", value: new }.overwrite_in(&mut head), fits);
+            let range = Record { key: b"b", value: new }.replaced_in(&head);
+            assert_eq!(range.is_some(), fits);
+            range.zip(new).into_iter().for_each(|(range, new)| head[range].copy_from_slice(new));
             assert_eq!(head, head_with(if fits { new } else { old }));
         }
     }

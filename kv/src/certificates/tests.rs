@@ -68,7 +68,7 @@ fn a_chain_expires_with_its_leaf_and_authorities_with_their_last() {
 #[test]
 fn an_expired_issuer_in_a_chain_only_causes_a_warning() {
     let file = saved(&(issued("node", "ca", 3000) + &issued("ca", "old root", 2001)));
-    check_for_clients(file.path(), None).unwrap();
+    check_for_clients(file.path(), &Tls::read_certificates(file.path()).unwrap(), None).unwrap();
     let mut certificates = Certificates::default();
     certificates.add(Purpose::Client, file.path()).unwrap();
     assert!(!certificates.has_expired(Purpose::Client));

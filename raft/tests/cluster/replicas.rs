@@ -36,7 +36,7 @@ fn disks(seed: u64) -> Vec<SimFs> {
 
 fn compare(all: &[SimFs]) -> DiffReport {
     let all: Vec<&dyn Fs> = all.iter().map(|fs| fs as &dyn Fs).collect();
-    diff(&all).expect("the logs should be comparable")
+    diff(&all, None, &[]).expect("the logs should be comparable")
 }
 
 /// Returns whether `fs` holds a log. A node may have crashed before it created one.

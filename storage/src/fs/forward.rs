@@ -1,5 +1,5 @@
 //! Implements the methods that a wrapper of [`Fs`](super::Fs) or [`File`](super::File) leaves
-//! unchanged.
+//! unchanged, or refuses because it is read-only.
 
 /// Expands each name to a method that calls the same method of the field before the colon. The types
 /// in the signatures must be in scope.
@@ -63,4 +63,26 @@ macro_rules! forward {
     (@map $to:ident) => { forward!($to.map() -> io::Result<Option<bytes::Bytes>>); };
 }
 
-pub(crate) use forward;
+/// Expands to the methods of `Fs` or `File` that write, each of which fails.
+macro_rules! read_only {
+    (Fs) => {
+        read_only!(make_dirs() -> ());
+        read_only!(create(Dir, &str) -> Arc<dyn File>);
+        read_only!(rename((Dir, &str), (Dir, &str)) -> ());
+        read_only!(unlink(Dir, &str) -> ());
+        read_only!(sync_dir(Dir) -> ());
+        read_only!(lock() -> Box<dyn Any + Send + Sync>);
+    };
+    (File) => {
+        read_only!(write_at(&[u8], u64) -> usize);
+        read_only!(sync() -> ());
+        read_only!(allocate(u64) -> ());
+    };
+    ($method:ident($($type:ty),*) -> $output:ty) => {
+        fn $method(&self $(, _: $type)*) -> io::Result<$output> {
+            Err(io::ErrorKind::ReadOnlyFilesystem.into())
+        }
+    };
+}
+
+pub(crate) use {forward, read_only};

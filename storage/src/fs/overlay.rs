@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use crate::fs::{Access, Dir, DirEntry, File, Fs, Kind, forward::forward};
+use crate::fs::{
+    Access, Dir, DirEntry, File, Fs, Kind,
+    forward::{forward, read_only},
+};
 
 /// The directory and the name under which each file of an overlay's root is stored.
 pub(crate) type RootFiles = BTreeMap<String, (Dir, String)>;
@@ -20,10 +23,6 @@ pub(crate) type RootFiles = BTreeMap<String, (Dir, String)>;
 pub(crate) struct Overlay<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) files: &'a RootFiles,
-}
-
-pub(crate) fn read_only<T>() -> io::Result<T> {
-    Err(ErrorKind::ReadOnlyFilesystem.into())
 }
 
 impl Fs for Overlay<'_> {
@@ -37,7 +36,7 @@ impl Fs for Overlay<'_> {
 
     fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
         if access != Access::Read {
-            return read_only();
+            return Err(ErrorKind::ReadOnlyFilesystem.into());
         }
         if dir != Dir::Root {
             return self.fs.open(dir, name, access);
@@ -46,33 +45,10 @@ impl Fs for Overlay<'_> {
         self.fs.open(*dir, name, access)
     }
 
-    fn make_dirs(&self) -> io::Result<()> {
-        read_only()
-    }
-
-    fn create(&self, _: Dir, _: &str) -> io::Result<Arc<dyn File>> {
-        read_only()
-    }
-
-    fn rename(&self, _: (Dir, &str), _: (Dir, &str)) -> io::Result<()> {
-        read_only()
-    }
-
-    fn unlink(&self, _: Dir, _: &str) -> io::Result<()> {
-        read_only()
-    }
-
-    fn sync_dir(&self, _: Dir) -> io::Result<()> {
-        read_only()
-    }
-
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        read_only()
-    }
-
     fn lock_holder(&self) -> Option<String> {
         None
     }
 
+    read_only!(Fs);
     forward! { fs: root, free_space, random, now }
 }

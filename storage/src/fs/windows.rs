@@ -303,8 +303,8 @@ fn open_dir(path: &Path) -> io::Result<fs::File> {
 ///
 /// # Errors
 /// Any file system error.
-pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    retry_while_held(from, RENAME_TIMEOUT, || fs::rename(from, to))
+pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+    retry_while_held(from.as_ref(), RENAME_TIMEOUT, || fs::rename(&from, &to))
 }
 
 /// Syncs the parent directory of `path`, which must exist. `created` is true if this process

@@ -132,32 +132,12 @@ impl DiffReport {
     }
 }
 
-/// Compares the logs in `all`, two to [`REPLICAS_MAX`] of them.
+/// Compares two to [`REPLICAS_MAX`] replicas of `group`, or of the default log (group 0) if `None`.
 ///
 /// # Errors
-/// `NotALog` or `Io` from any replica; `Key` if one is encrypted; `Options` if there are too few or
-/// too many replicas.
-pub fn diff(all: &[&dyn Fs]) -> Result<DiffReport> {
-    diff_of_group(all, None)
-}
-
-/// Like [`diff`], for the group with this key, or for the default log (group 0) if `None`.
-///
-/// # Errors
-/// As [`diff`]; `Group` if a replica does not have the group.
-pub fn diff_of_group(all: &[&dyn Fs], group: Option<u64>) -> Result<DiffReport> {
-    diff_with_keys(all, group, &[])
-}
-
-/// Like [`diff_of_group`], for replicas that may be encrypted.
-///
-/// # Errors
-/// As [`diff_of_group`], but `Key` only if the master key of a replica is not in `keys`.
-pub fn diff_with_keys(
-    all: &[&dyn Fs],
-    group: Option<u64>,
-    keys: &[MasterKey],
-) -> Result<DiffReport> {
+/// `NotALog` or `Io` from any replica; `Group` if one does not have the group; `Key` if one is
+/// encrypted and its master key is not in `keys`; `Options` if there are too few or too many.
+pub fn diff(all: &[&dyn Fs], group: Option<u64>, keys: &[MasterKey]) -> Result<DiffReport> {
     if !(2..=REPLICAS_MAX).contains(&all.len()) {
         return Err(Error::Options { what: "two to sixteen replicas can be compared" });
     }

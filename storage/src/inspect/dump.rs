@@ -13,11 +13,7 @@ mod liveness;
 use std::ops::{ControlFlow, RangeInclusive};
 
 use self::liveness::Removals;
-pub use self::{
-    follow::{follow, follow_with_report},
-    live::dump_live,
-    liveness::Liveness,
-};
+pub use self::{follow::follow, live::dump_live, liveness::Liveness};
 
 use crate::{
     assess::{

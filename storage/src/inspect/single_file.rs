@@ -16,7 +16,8 @@ use crate::{
     batch::PAGE,
     error::{Error, Result},
     fs::{
-        Access, Dir, DirEntry, File, Fs, Kind, LockState, forward::forward, overlay::read_only,
+        Access, Dir, DirEntry, File, Fs, Kind, LockState,
+        forward::{forward, read_only},
         read_full,
     },
     layout::{Classified, classify, segment_name},
@@ -68,10 +69,6 @@ impl<F: Fs> Fs for SingleSegmentFs<F> {
         true
     }
 
-    fn make_dirs(&self) -> io::Result<()> {
-        read_only()
-    }
-
     fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         if dir != Dir::Root {
             return Err(ErrorKind::NotFound.into());
@@ -86,28 +83,8 @@ impl<F: Fs> Fs for SingleSegmentFs<F> {
         }
         match access {
             Access::Read => self.inner.open(Dir::Root, &self.name, Access::Read),
-            Access::ReadWrite => read_only(),
+            Access::ReadWrite => Err(ErrorKind::ReadOnlyFilesystem.into()),
         }
-    }
-
-    fn create(&self, _: Dir, _: &str) -> io::Result<Arc<dyn File>> {
-        read_only()
-    }
-
-    fn rename(&self, _: (Dir, &str), _: (Dir, &str)) -> io::Result<()> {
-        read_only()
-    }
-
-    fn unlink(&self, _: Dir, _: &str) -> io::Result<()> {
-        read_only()
-    }
-
-    fn sync_dir(&self, _: Dir) -> io::Result<()> {
-        read_only()
-    }
-
-    fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        read_only()
     }
 
     fn lock_holder(&self) -> Option<String> {
@@ -119,5 +96,6 @@ impl<F: Fs> Fs for SingleSegmentFs<F> {
         self.inner.lock_state()
     }
 
+    read_only!(Fs);
     forward! { inner: root, free_space, random, now }
 }

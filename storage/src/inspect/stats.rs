@@ -78,20 +78,13 @@ impl ChangeRow {
     }
 }
 
-/// Computes statistics over all segments of the log. Also returns the report of the underlying
-/// [`dump`]. An entry in an envelope counts with its stored bytes, so an encrypted log needs no key.
+/// Computes statistics for `group`, or for the default log (group 0) if `None`. Also returns the
+/// report of the underlying [`dump`]. An entry in an envelope counts with its stored bytes, so an
+/// encrypted log needs no key.
 ///
 /// # Errors
 /// As [`dump`].
-pub fn stats(fs: &dyn Fs) -> Result<(Stats, VerifyReport)> {
-    stats_of_group(fs, None)
-}
-
-/// Like [`stats`], for the group with this key, or for the default log (group 0) if `None`.
-///
-/// # Errors
-/// As [`dump`].
-pub fn stats_of_group(fs: &dyn Fs, group: Option<u64>) -> Result<(Stats, VerifyReport)> {
+pub fn stats(fs: &dyn Fs, group: Option<u64>) -> Result<(Stats, VerifyReport)> {
     let mut stats = Stats::default();
     let mut next: Option<Index> = None;
     let mut kind = BatchKind::Batch;

@@ -11,7 +11,7 @@ use std::{io, ops::Range, sync::Arc};
 use bytes::Bytes;
 
 use super::{file::SegmentFile, flipped::Correction};
-use crate::fs::File;
+use crate::fs::{File, forward::read_only};
 
 /// The most zeros that are added. A batch that lacks more than this is lost as a whole.
 const ZEROS_MAX: u64 = 4 << 20;
@@ -65,20 +65,8 @@ impl File for Amended {
         Ok(len)
     }
 
-    fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
     fn len(&self) -> io::Result<u64> {
         Ok(self.len)
-    }
-
-    fn allocate(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
     }
 
     fn lost_ranges(&self) -> Vec<Range<u64>> {
@@ -88,4 +76,6 @@ impl File for Amended {
     fn map(&self) -> io::Result<Option<Bytes>> {
         Ok(None)
     }
+
+    read_only!(File);
 }

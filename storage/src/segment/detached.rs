@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use bytes::Bytes;
 
 use super::Segment;
-use crate::fs::File;
+use crate::fs::{File, forward::read_only};
 
 impl Segment {
     /// Returns a segment with the same header, whose file is empty and cannot be written.
@@ -22,23 +22,13 @@ impl File for NoFile {
         Ok(0)
     }
 
-    fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
     fn len(&self) -> io::Result<u64> {
         Ok(0)
-    }
-
-    fn allocate(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
     }
 
     fn map(&self) -> io::Result<Option<Bytes>> {
         Ok(None)
     }
+
+    read_only!(File);
 }

@@ -369,11 +369,9 @@ impl SnapshotStore {
     /// Deletes the files of interrupted writers and returns their paths relative to the log
     /// directory. Logs a warning for each file that cannot be deleted.
     ///
-    /// This is meant for the log itself, while it opens. At any other time it could delete the file
-    /// of an active writer.
+    /// No writer may be active, because its file would be deleted too.
     #[must_use]
-    #[doc(hidden)]
-    pub fn remove_unfinished(&self) -> Vec<String> {
+    pub(crate) fn remove_unfinished(&self) -> Vec<String> {
         let found = directory::list(&*self.files.fs, Dir::Snapshots).unwrap_or_else(|e| {
             tracing::warn!(error = %e, "cannot list snapshots; skipping cleanup of partial files");
             Vec::new()

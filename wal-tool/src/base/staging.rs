@@ -287,7 +287,7 @@ fn move_up(from: &Path, to: &Path, claim: &mut Claim) -> io::Result<()> {
     let newest = names.iter().map(|(_, name)| name).find(|name| is_segment(name));
     let mut moved: Vec<&OsString> = Vec::new();
     let done = names.iter().try_for_each(|(_, name)| {
-        rename(&from.join(name), &to.join(name))?;
+        rename(from.join(name), to.join(name))?;
         moved.push(name);
         // DURABILITY: persist the newest segment's name first. Without that segment, the older ones
         // would look like a valid but shorter log.
@@ -295,7 +295,7 @@ fn move_up(from: &Path, to: &Path, claim: &mut Claim) -> io::Result<()> {
     });
     if done.is_err() {
         // Stop at an error, so that the newest segment stays and the engine refuses the rest.
-        drop(moved.iter().rev().try_for_each(|name| rename(&to.join(name), &from.join(name))));
+        drop(moved.iter().rev().try_for_each(|name| rename(to.join(name), from.join(name))));
         return done;
     }
     // Ignore errors: the directory is empty, and the engine ignores it.

@@ -61,7 +61,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let all: Vec<&dyn Fs> = sources.iter().map(Source::fs).collect();
     all.iter().copied().for_each(pin_briefly);
     out.spinner("comparing");
-    let compared = internal::diff_with_keys(&all, args.selector.key, keys);
+    let compared = internal::diff(&all, args.selector.key, keys);
     out.clear_progress();
     let report = compared?;
     let code = report.outcome().code();

@@ -314,7 +314,7 @@ impl Printer<'_> {
         let printer = RefCell::new(self);
         let each = &mut |row: DumpRow<'_>| printer.borrow_mut().row(&row);
         let mut noted_count = 0;
-        internal::follow_with_report(fs, options, each, &mut |troubles| {
+        internal::follow(fs, options, each, &mut |troubles| {
             let mut printer = printer.borrow_mut();
             let flushed = printer.out.finish().map_err(Failure::Output);
             printer.failed = flushed.and_then(|()| printer.decoder.check_in_step()).err();

@@ -64,7 +64,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     pin_briefly(source.fs());
     out.spinner("reading");
-    let counted = internal::stats_of_group(source.fs(), args.selector.key);
+    let counted = internal::stats(source.fs(), args.selector.key);
     out.clear_progress();
     let (stats, report) = counted?;
     for trouble in &report.troubles {

@@ -160,8 +160,7 @@ fn following_continues_if_all_listed_segments_are_deleted() {
         ControlFlow::Continue(())
     };
     let wait = &mut |_: &[_]| ControlFlow::Break(());
-    let report =
-        internal::follow_with_report(&DiskFs::new(&dir), &DumpOptions::default(), each, wait);
+    let report = internal::follow(&DiskFs::new(&dir), &DumpOptions::default(), each, wait);
     assert_eq!(report.expect("follow the log").outcome().code(), 4);
     assert_eq!(last, 101);
 }

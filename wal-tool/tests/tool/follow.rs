@@ -42,8 +42,7 @@ fn follow(dir: &Path, last: u64, then: impl Fn(&mut Log)) -> (Vec<String>, Verif
         }
         if wait_count < 70 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    let report =
-        internal::follow_with_report(&DiskFs::new(dir), &DumpOptions::default(), each, wait);
+    let report = internal::follow(&DiskFs::new(dir), &DumpOptions::default(), each, wait);
     (rows, report.expect("follow the log"))
 }
 

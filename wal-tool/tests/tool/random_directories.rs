@@ -118,7 +118,7 @@ fn look(home: &Path) {
         ControlFlow::Continue(())
     });
     assert!(rows < 100_000, "{rows} rows");
-    let _ = internal::stats(&fs);
+    let _ = internal::stats(&fs, None);
     if let Ok(window) = LiveEntries::new(&fs) {
         let mut next = window.span().map_or(0, |(first, _)| first);
         let _ = window.entries(&fs, 0..=u64::MAX, &mut |row| {
@@ -141,7 +141,7 @@ fn look(home: &Path) {
         }
     }
     let both: [&dyn Fs; 2] = [&fs, &other];
-    let _ = internal::diff(&both);
+    let _ = internal::diff(&both, None, &[]);
     for replica in [None, Some(&other as &dyn Fs)] {
         let _ = repair::plan(&fs, &RepairOptions { replica, ..RepairOptions::default() });
     }

@@ -39,7 +39,7 @@ pub(crate) fn assert_sound<'a>(disks: impl IntoIterator<Item = &'a SimFs>) {
     }
     if disks.len() > 1 {
         let all: Vec<_> = disks.iter().map(|disk| disk as &dyn Fs).collect();
-        let report = internal::diff(&all).unwrap();
+        let report = internal::diff(&all, None, &[]).unwrap();
         assert!(report.is_consistent(), "{:?}", report.findings);
     }
 }

@@ -120,7 +120,9 @@ fn a_repair_copies_a_payload_or_a_batch_from_a_replica_with_other_bytes() {
 #[test]
 fn a_comparison_ignores_the_bytes_only_of_entries_that_have_a_leader() {
     for (term, are_equal) in [(1, true), (0, false)] {
-        let report = internal::diff(&[&replica(1, term, ""), &replica(2, term, "longer")]).unwrap();
+        let report =
+            internal::diff(&[&replica(1, term, ""), &replica(2, term, "longer")], None, &[])
+                .unwrap();
         assert_eq!(report.differences.is_empty(), are_equal);
     }
 }

@@ -186,7 +186,7 @@ fn corruption_on_any_node_is_repaired_without_violating_linearizability() {
     cluster.nodes.stop_all().unwrap();
     let disks: Vec<_> = dirs.iter().map(DiskFs::new).collect();
     let disks: Vec<&dyn Fs> = disks.iter().map(|disk| disk as &dyn Fs).collect();
-    let report = internal::diff(&disks).unwrap();
+    let report = internal::diff(&disks, None, &[]).unwrap();
     assert!(report.is_consistent(), "{:?}", report.differences);
     for dir in dirs {
         assert!(errors(&dir).is_empty(), "unrepaired damage: {:#?}", errors(&dir));

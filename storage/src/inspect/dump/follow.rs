@@ -33,26 +33,13 @@ use crate::{
 /// The active segment is walked after this many polls without new data, and after each doubling.
 const IDLE_POLLS_MIN: u64 = 16;
 
-/// Dumps the log in `fs`, then follows new writes until `each` or `wait` breaks. `wait` is called
-/// whenever there is no new data.
+/// Dumps the log in `fs` as [`dump`](super::dump) does, then follows new writes until `each` or
+/// `wait` breaks. `wait` is called whenever there is no new data. It gets the read failures so far,
+/// which include the segments that were deleted before they could be read.
 ///
 /// # Errors
 /// As [`dump`](super::dump).
 pub fn follow(
-    fs: &dyn Fs,
-    options: &DumpOptions,
-    each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
-    wait: &mut dyn FnMut() -> ControlFlow<()>,
-) -> Result<()> {
-    follow_with_report(fs, options, each, &mut |_| wait()).map(drop)
-}
-
-/// Like [`follow`], but returns a report as [`dump`](super::dump) does. `wait` gets the read
-/// failures so far, which include the segments that were deleted before they could be read.
-///
-/// # Errors
-/// As [`dump`](super::dump).
-pub fn follow_with_report(
     fs: &dyn Fs,
     options: &DumpOptions,
     each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,

@@ -29,7 +29,7 @@ fn written<B: Into<bytes::Bytes>>(
 
 fn compare(all: &[&SimFs]) -> DiffReport {
     let all: Vec<&dyn Fs> = all.iter().map(|fs| *fs as &dyn Fs).collect();
-    diff(&all).expect("compare the logs")
+    diff(&all, None, &[]).expect("compare the logs")
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn damaged_entries_are_skipped_and_counted_as_missing() {
     assert!(report.replicas[1].missing > 0 && report.replicas[0].missing == 0);
     assert!(report.common.is_none_or(|(_, last)| last < 400), "{:?}", report.common);
     assert_eq!(report.outcome(), Outcome::Damaged);
-    assert!(diff(&[&a as &dyn Fs]).is_err());
+    assert!(diff(&[&a as &dyn Fs], None, &[]).is_err());
 }
 
 #[test]

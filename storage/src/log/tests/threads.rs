@@ -43,5 +43,5 @@ fn a_create_or_an_open_that_cannot_start_its_threads_fails_and_changes_nothing()
     let parallel = crate::inspect::VerifyOptions::new().threads(2);
     let report = crate::inspect::verify(&fs, parallel, &mut |_| {}).unwrap();
     assert_eq!(report.outcome(), crate::inspect::Outcome::Clean);
-    assert!(matches!(crate::internal::diff(&[&fs, &fs]), Err(Error::Io { .. })));
+    assert!(matches!(crate::internal::diff(&[&fs, &fs], None, &[]), Err(Error::Io { .. })));
 }

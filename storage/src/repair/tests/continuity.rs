@@ -56,7 +56,9 @@ fn a_snapshot_without_the_tag_of_its_entry_costs_no_later_entry() {
 #[test]
 fn an_installed_snapshot_without_a_tag_agrees_with_the_entry_of_a_replica() {
     let [taken, installed] = [false, true].map(tagged);
-    assert!(crate::internal::diff(&[&taken, &installed]).unwrap().differences.is_empty());
+    assert!(
+        crate::internal::diff(&[&taken, &installed], None, &[]).unwrap().differences.is_empty()
+    );
     for (fs, replica) in [(taken.kill_image(), &installed), (installed.kill_image(), &taken)] {
         flip_payload(&fs, "<15>");
         let request = RepairOptions { replica: Some(replica), ..RepairOptions::default() };
@@ -93,7 +95,7 @@ fn under_openraft_tag_0_is_another_leader() {
         log.close().unwrap();
         fs
     });
-    assert_eq!(crate::internal::diff(&[&fs, &replica]).unwrap().differences.len(), 1);
+    assert_eq!(crate::internal::diff(&[&fs, &replica], None, &[]).unwrap().differences.len(), 1);
     flip_payload(&fs, "<1>");
     let planned = plan(&fs, &RepairOptions { replica: Some(&replica), ..RepairOptions::default() });
     assert!(matches!(planned, Err(RepairError::Refused(Refusal::ReplicaConflicts { .. }))));

@@ -132,8 +132,7 @@ fn the_readers_make_a_few_passes_for_any_number_of_groups() {
         let (fs, _) = node(1, count, options);
         let all = passes(&[&fs], || assert_eq!(read_all(&fs, options, Some(&scratch())), 0));
         let diff = passes(&[&fs, &fs], || {
-            let report =
-                crate::internal::diff_with_keys(&[&fs, &fs], Some(1), options.master_keys());
+            let report = crate::internal::diff(&[&fs, &fs], Some(1), options.master_keys());
             assert_eq!(report.unwrap().compared, ENTRIES / count);
         });
         assert!(all <= 3 && diff <= 2, "{count} groups: {all} and {diff} passes");
