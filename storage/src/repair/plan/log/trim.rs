@@ -3,7 +3,7 @@
 
 use super::{LogPlan, LogPlanner, not_in_log};
 use crate::{
-    assess::ledger::accept::anchor,
+    assess::ledger::{EntryStatus, accept::anchor},
     batch::state::LogState,
     entry::{EntryId, Index},
     repair::{Refusal, RepairError},
@@ -23,12 +23,23 @@ impl LogPlanner<'_> {
         Ok(LogPlan { trimmed: Some(self.loss(old, Some(plan.state.first - 1))), ..plan })
     }
 
-    /// Returns the lowest index to which a trim would leave only usable entries, if one is allowed.
+    /// Returns the lowest index to which a trim would leave the log with usable entries up to its
+    /// end, or up to the damage that has destroyed its end, if such a trim is allowed.
     pub(in crate::repair::plan) fn first_after_damage(&self) -> Option<Index> {
         let ledger = &self.ours.log.ledger;
-        let last = ledger.certain_ranges(0).filter(|range| !range.is_intact()).last()?.last;
-        let is_possible = !ledger.is_end_lost && !self.report.is_raft_node();
-        (last + 1..=last.saturating_add(2)).find(|&it| is_possible && self.last_trimmed(it).is_ok())
+        let damaged = ledger.certain_ranges(0).filter(|range| !range.is_intact());
+        let last = if ledger.is_end_lost { self.last_released()? } else { damaged.last()?.last };
+        let is_possible = |first| !self.report.is_raft_node() && self.last_trimmed(first).is_ok();
+        (last + 1..=last.saturating_add(2)).find(|&first| is_possible(first))
+    }
+
+    /// Returns the last of the first entries, if the lost end of the log may have trimmed them and
+    /// released their segment.
+    fn last_released(&self) -> Option<Index> {
+        let ledger = &self.ours.log.ledger;
+        let ranges = ledger.parts(ledger.state.first..ledger.state.next);
+        let gone = ranges.take_while(|range| range.status == EntryStatus::Missing).last()?;
+        (self.is_truncated || ledger.is_end_lost).then_some(gone.last)
     }
 
     /// Returns whether the application trims entries that its marked snapshot does not cover.
@@ -43,10 +54,9 @@ impl LogPlanner<'_> {
         if from <= first || from > next {
             return Err(not_in_log(from, first, next));
         }
-        // The cut-off end of the log may have trimmed the first entries, and released their segment.
-        let is_start_gone = self.is_truncated && ledger.first_unusable() == first && first < next;
         let needed = mark.filter(|it| leaves_gap(it.id, from) && !self.trims_without_snapshot());
-        let needed = needed.filter(|_| !is_start_gone || self.report.is_raft_node());
+        let needed =
+            needed.filter(|_| self.last_released().is_none() || self.report.is_raft_node());
         if let Some(last) = needed.map(|mark| mark.id.index) {
             return Err(Refusal::Hopeless(format!(
                 "the newest snapshot ends with entry {last}: later entries are still needed"
