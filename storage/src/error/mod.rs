@@ -176,7 +176,7 @@ pub struct Damage {
     pub group: Option<u64>,
     /// The lost batches cannot be attributed to any group, so no group opens.
     pub(crate) is_unattributed: bool,
-    /// Repair from peers was requested for a multi-group directory, which it does not support.
+    /// Repair from peers was requested for a log or damage that it does not support.
     pub(crate) needs_offline_repair: bool,
     /// How the file differs from the expected segment, if `reason` alone would mislead.
     pub(crate) mismatch: Option<String>,
@@ -321,8 +321,8 @@ impl std::fmt::Display for Damage {
         if self.needs_offline_repair {
             return write!(
                 f,
-                "; a log without terms or a multi-group directory cannot be repaired from peers; \
-                 nothing was changed; next: wal-tool repair {dir} --from-replica OTHER"
+                "; a lost entry 0, a log without terms or a multi-group directory cannot be repaired \
+                 from peers; nothing was changed; next: wal-tool repair {dir} --from-replica OTHER"
             );
         }
         if group.is_some() {

@@ -47,7 +47,7 @@ impl<'a> Damage<'a> {
         options: &Options,
     ) -> Self {
         let request = Request::new(fs, inventory, codec, Depth::Quick);
-        let needs_snapshots = options.open_arguments.needs_snapshot;
+        let needs_snapshots = !options.open_arguments.allows_lost_snapshot;
         Self { request: Request { needs_snapshots, is_summary: true, ..request }, assessment: None }
     }
 

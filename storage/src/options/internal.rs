@@ -6,20 +6,14 @@ use std::collections::BTreeMap;
 use crate::{fs::SyncPoint, hard_state::data_loss::InheritedLoss};
 
 /// How an open by a repair differs from an application's.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct OpenArguments {
     /// Set by a repair, which leaves it to a later open to record the loss of a backup copy.
     pub(crate) keeps_backup_marker: bool,
-    /// Whether an open fails if the marked snapshot is missing.
-    pub(crate) needs_snapshot: bool,
+    /// Whether an open succeeds although the marked snapshot is missing.
+    pub(crate) allows_lost_snapshot: bool,
     /// The losses that an open records, by the key of their group.
     pub(crate) inherited_losses: BTreeMap<Option<u64>, InheritedLoss>,
-}
-
-impl Default for OpenArguments {
-    fn default() -> Self {
-        Self { keeps_backup_marker: false, needs_snapshot: true, inherited_losses: BTreeMap::new() }
-    }
 }
 
 /// The values of the options for tests, which their setters in `test_switches` explain.

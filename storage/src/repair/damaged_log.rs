@@ -128,7 +128,7 @@ impl Log {
     /// As [`Log::examine`].
     pub fn examine_on(fs: Arc<dyn Fs>, staging: Arc<dyn Fs>, options: Options) -> Result<Examined> {
         let mut options = options.on_damage(OnDamage::Faulty);
-        options.open_arguments.needs_snapshot = false;
+        options.open_arguments.allows_lost_snapshot = true;
         match Self::open_on(Arc::clone(&fs), options.clone()) {
             Ok((log, report)) => {
                 delete_staging_log(&*staging)?;
@@ -152,7 +152,9 @@ impl DamagedLog {
         let Some(salvaged) = salvage(&*fs, &names, &options)? else { return Err(why) };
         // With groups, the repair could mark others as corrupt, which an operator has to review.
         let has_groups = salvaged.newest().header.confines_damage();
-        if has_groups || depends_on_termless_id(&salvaged.group0().ledger) {
+        let ledger = &salvaged.group0().ledger;
+        // Only a replica's first index can show that a log has never had an entry 0.
+        if has_groups || depends_on_termless_id(ledger) || ledger.lacks_entry_zero() {
             return Err(why.needs_offline_repair());
         }
         let salvaged = salvaged.readable()?;

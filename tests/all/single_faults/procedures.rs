@@ -479,7 +479,9 @@ fn repair_from_peers(trial: &Trial<'_>) -> Checked {
                     MissingData::Entry(faulty) => faulty.id.index,
                     _ => return refused(),
                 };
-                damaged.stage(model.entry(None, index).as_slice())?;
+                damaged.stage(&[model
+                    .entry(None, index)
+                    .ok_or("no peer has the requested entry")?])?;
             }
             damaged.repair(&[])?.0
         }
