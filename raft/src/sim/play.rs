@@ -295,8 +295,9 @@ impl Run {
 
     /// Returns the disks of the running nodes, unless data was damaged or the cluster was forked.
     fn undamaged_disks(&self) -> Vec<&SimFs> {
-        let SimCluster { hosts, rotten, lost_ends, torn, torn_tails, .. } = &self.cluster;
-        let has_damage = rotten + lost_ends + torn + torn_tails > 0;
+        let SimCluster { hosts, rotten, lost_ends, torn, torn_tails, checks, .. } = &self.cluster;
+        let has_damage =
+            rotten + lost_ends + torn + torn_tails > 0 || checks.has_corrupted_snapshots();
         if has_damage || self.cluster.is_forked || self.cluster.violation.is_some() {
             return Vec::new();
         }

@@ -30,6 +30,11 @@ impl Checks {
         self.corrupt_snapshots.insert(id);
     }
 
+    /// Whether the snapshots of any node have been corrupted. An unneeded one may still be.
+    pub(in crate::sim) fn has_corrupted_snapshots(&self) -> bool {
+        !self.corrupt_snapshots.is_empty()
+    }
+
     /// Records that a node has damage that recovery mode will repair.
     pub(in crate::sim) fn torn(&mut self, id: NodeId) {
         if let Some(watch) = self.nodes.remove(&id) {
