@@ -573,5 +573,6 @@ impl Space {
     }
 }
 
+mod test_hooks;
 #[cfg(test)]
 mod tests;

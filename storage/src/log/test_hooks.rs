@@ -5,11 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Log, groups::Groups};
+use super::Log;
 use crate::{
     error::Result,
     group::SpaceClass,
-    layout::SegmentId,
     maintenance::scrub::{Scrubber, snapshots},
     write::worker::Worker,
 };
@@ -73,20 +72,5 @@ impl Log {
             Scrubber::new(self.wal()).scrub_and_report(&segment);
         }
         snapshots::scrub_all(self.wal());
-    }
-}
-
-impl Groups {
-    /// Rewrites the live entries of the oldest segment, so that the next rotation makes that
-    /// segment obsolete. For tests.
-    ///
-    /// # Errors
-    /// `Full`, `Io`, `Poisoned`.
-    #[doc(hidden)]
-    pub fn carry_now(&self) -> Result<()> {
-        let wal = self.engine.wal();
-        let oldest = wal.writer().groups.oldest_live(SegmentId::MAX);
-        while wal.reclaimer().rewrite_readable(oldest)? > 0 {}
-        Ok(())
     }
 }
