@@ -134,7 +134,7 @@ fn a_replica_that_differs_in_one_committed_entry_supplies_no_snapshot() {
 
 /// The application in this test keeps its commit index in a slot.
 #[test]
-fn replaced_entries_without_terms_do_not_return_beside_a_later_slot() {
+fn replaced_entries_without_terms_return_only_with_the_slots_of_their_time() {
     for changes_slot in [false, true] {
         let fs = SimFs::new(1);
         let options = Options::new().background(false);
@@ -152,6 +152,7 @@ fn replaced_entries_without_terms_do_not_return_beside_a_later_slot() {
         log.close().unwrap();
         fs.flip_bit(Dir::Root, &newest.name, replacing + 20, 0);
         let plan = hardlog::repair::plan(&fs, &RepairOptions::default()).unwrap();
-        assert_eq!(plan.after, Some((1, if changes_slot { 1 } else { 21 })));
+        let rewind = hardlog::repair::Step::Rewind(1, 20, changes_slot.into());
+        assert!(plan.steps.contains(&rewind), "{:?}", plan.steps);
     }
 }

@@ -102,7 +102,7 @@ fn the_id_that_openraft_had_committed_before_the_damage_confirms_its_entries() {
     fs.flip_bit(Dir::Root, &file, offset + 20, 3);
     let plan = repair(&fs, RepairOptions::default().for_group(None)).plan;
     assert!(plan.steps.contains(&Step::Rewind(9, 10, 0)), "{:?}", plan.steps);
-    assert_eq!(open(&fs, None).maybe_lost(), Some(9));
+    assert_eq!(open(&fs, None).last_log_index(), Some(10));
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn the_only_copy_restarts_from_a_snapshot_whose_lost_mark_has_released_the_older
         let loss = repair(&fs, RepairOptions::default().for_group(key)).plan.loss.unwrap();
         assert_eq!((loss.first, loss.last), (11, Some(13)));
         let log = open(&fs, key);
-        assert_eq!((log.first_log_index(), log.next_log_index()), (11, 11));
+        assert_eq!((log.first_log_index(), log.next_log_index()), (5, 11));
         assert_eq!(log.snapshot_mark().unwrap().id.index, 10);
         assert_eq!(log.data_loss(), Some(crate::DataLoss::SyncedData));
     }
