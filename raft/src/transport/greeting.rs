@@ -14,7 +14,6 @@ use std::io::{self, Read};
 use super::{
     admission::{Founding, History},
     frame::invalid_data,
-    hello::too_old,
 };
 use crate::{core::ClusterIdentity, message::NodeId, origin::Origin, rollback::CounterExchange};
 
@@ -122,6 +121,14 @@ impl Greeting {
         };
         (status & READS_FILE_IDS != 0).then_some(Self { counters, founding, status: sender })
     }
+}
+
+/// The error for a peer whose hello or greeting is that of a release before 0.1.7.
+pub(super) fn too_old(peer: NodeId) -> io::Error {
+    invalid_data(format!(
+        "rejected node {peer}: it runs release 0.1.6 or earlier, whose protocol this release does \
+         not support. Upgrade through 0.1.7: run it on every node before you start a later release"
+    ))
 }
 
 #[cfg(test)]

@@ -28,8 +28,8 @@ use super::{
     admission::{Admission, Founding},
     decision::{Access, Claim, Cluster, Decision, Facts, decide, may_record},
     frame::invalid_data,
-    greeting::{Greeting, SenderStatus},
-    hello::{Hello, SUPPORTS_V4, VERSION, VERSION_3, Verdict, too_old},
+    greeting::{Greeting, SenderStatus, too_old},
+    hello::{Hello, SUPPORTS_V4, VERSION, VERSION_3, Verdict},
     notice::Notice,
     repair_server::{RequestHandler, ResponseHandler},
 };

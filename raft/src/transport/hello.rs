@@ -164,14 +164,6 @@ impl Hello {
     }
 }
 
-/// The error for a peer whose hello or greeting is that of a release before 0.1.7.
-pub(super) fn too_old(peer: NodeId) -> io::Error {
-    invalid_data(format!(
-        "rejected node {peer}: it runs release 0.1.6 or earlier, whose protocol this release does \
-         not support. Upgrade through 0.1.7: run it on every node before you start a later release"
-    ))
-}
-
 fn number(hello: &[u8; LEN], at: usize) -> u64 {
     let mut number = [0; 8];
     number.copy_from_slice(&hello[at..at + 8]);
