@@ -431,8 +431,8 @@ pub struct Plan {
     pub usable_from: Option<Index>,
     /// The index from which the replica's entries replace uncommitted ones of a deposed leader.
     pub replaced_from: Option<Index>,
-    /// The index from which entries may have been lost: either the tail is unproven, or nothing
-    /// shows that the replica has all the lost entries.
+    /// The index from which entries may have been lost: the tail is unproven, nothing shows that
+    /// the replica has all the lost entries, or a [`Step::Rewind`] keeps their predecessors.
     pub unproven: Option<Index>,
     /// The lowest index that the repaired log will report as possibly lost, until the application
     /// acknowledges the loss.

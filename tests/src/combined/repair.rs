@@ -241,13 +241,8 @@ impl World {
 }
 
 fn named_losses(plan: &Plan) -> Losses {
-    let mut steps = plan.steps.iter().take_while(|step| !matches!(step, Step::RebuildGroup(_)));
-    let rewound = steps.find_map(|it| if let Step::Rewind(at, ..) = it { Some(*at) } else { None });
     let default_log = LogLoss {
-        from: [plan.loss.map(|loss| loss.first), plan.unproven, rewound]
-            .into_iter()
-            .flatten()
-            .min(),
+        from: plan.loss.map(|loss| loss.first).into_iter().chain(plan.unproven).min(),
         before: plan.trimmed.and(plan.after).map(|(first, _)| first),
         batches: false,
         mark: changes_snapshot(plan, None),

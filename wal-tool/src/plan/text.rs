@@ -6,7 +6,7 @@ use hardlog::{
     DataLoss,
     fs::LockState,
     inspect::{Severity, VerifyReport},
-    repair::{Loss, Plan},
+    repair::{Loss, Plan, Step},
 };
 
 use super::{PlanCommand, SLOTS_WARNING, paragraph, summary};
@@ -225,7 +225,10 @@ pub(crate) fn dropped(plan: &Plan, out: &mut Out) -> io::Result<()> {
 
 /// Prints what the selected log may have lost in addition to the dropped entries.
 pub(crate) fn warnings(plan: &Plan, out: &mut Out) -> io::Result<()> {
-    if let Some(index) = plan.unproven {
+    // That step already says why its entries are in doubt.
+    let is_rewound =
+        |at| plan.steps.iter().any(|it| matches!(*it, Step::Rewind(from, ..) if from == at));
+    if let Some(index) = plan.unproven.filter(|index| !is_rewound(*index)) {
         let text = format!(
             "unproven: writes from index {} on may have been lost; no record shows that they were \
              synced",

@@ -250,8 +250,8 @@ impl LogPlanner<'_> {
         let committed_end = if *is_end_lost { 0 } else { state.first_uncommitted() };
         let mut end = state.next.max(staged_end.unwrap_or(committed_end));
         let mut merged = self.with_log(&log).merge(end)?;
-        if let Some(Step::Rewind(_, last, _)) = rewind_step {
-            merged.end = last + 1;
+        if let Some(Step::Rewind(first, last, _)) = rewind_step {
+            (merged.unproven, merged.end) = (Some(first), last + 1);
         }
         let confirmed_suspect = merged.confirmed_suspect;
         if let Some(id) = confirmed_suspect {
