@@ -227,3 +227,16 @@ fn root_can_receive_a_snapshot_into_the_reserved_blocks_of_ext4() {
     receiver.commit().unwrap();
     assert!(matches!(log.snapshots().receive(offer(64 << 20)), Err(Error::Full { .. })));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_received_snapshot_keeps_its_space_on_btrfs() {
+    let Some(mount) = Mount::new("disks: btrfs", &["mkfs.btrfs", "-q"], 200) else { return };
+    let log = Log::create(mount.path().join("log"), options()).unwrap();
+    let (id, meta) = (hardlog::EntryId::new(1, 1), bytes::Bytes::new());
+    let offer = hardlog::snapshot::SnapshotOffer { id, meta, len: 30 << 20, crc: None };
+    let mut receiver = log.snapshots().receive(offer).unwrap();
+    fill(&mount.path());
+    receiver.write_chunk(0, &vec![7; 30 << 20]).unwrap();
+    receiver.commit().unwrap();
+}

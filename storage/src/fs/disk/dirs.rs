@@ -154,6 +154,7 @@ impl Dirs {
             return Err(io::Error::new(ErrorKind::CrossesDevices, message));
         }
         system::disable_copy_on_write(&tmp);
+        system::disable_copy_on_write(&*self.get(Dir::Snapshots)?);
         Ok(created)
     }
 

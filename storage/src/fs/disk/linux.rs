@@ -317,15 +317,15 @@ pub(super) fn is_cross_mount(from: &fs::File, to: &fs::File) -> bool {
     rustix::fs::renameat(from, ".", to, ".") == Err(Errno::XDEV)
 }
 
-/// On btrfs, disables copy-on-write for new files in `tmp`. Otherwise every overwrite needs new
-/// space, and a vote could not be saved on a full disk. This also disables btrfs checksums, but the
-/// log has its own.
-pub(super) fn disable_copy_on_write(tmp: &fs::File) {
-    if file_system_type(tmp) == Some(BTRFS)
-        && let Ok(flags) = ioctl_getflags(tmp)
+/// On btrfs, disables copy-on-write for new files in `dir`. Otherwise every overwrite needs new
+/// space, so a vote or an allocated snapshot could not be written on a full disk. This also disables
+/// btrfs checksums, but the log has its own.
+pub(super) fn disable_copy_on_write(dir: &fs::File) {
+    if file_system_type(dir) == Some(BTRFS)
+        && let Ok(flags) = ioctl_getflags(dir)
     {
         // After a failure, the log works as on any other copy-on-write file system.
-        let _ = ioctl_setflags(tmp, flags | IFlags::NOCOW);
+        let _ = ioctl_setflags(dir, flags | IFlags::NOCOW);
     }
 }
 
