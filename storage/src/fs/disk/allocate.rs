@@ -26,6 +26,8 @@ const FILL_LEN: usize = 64 << 10;
 /// How long an allocation is not repeated after it has exhausted a limit that the free space does
 /// not show, such as a quota.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The growth of the free space that ends that pause.
+const FREED_MIN: u64 = 1 << 20;
 
 /// Allocates the files of one log.
 #[derive(Debug, Default)]
@@ -73,11 +75,10 @@ impl Allocator {
             return Err(Errno::NOSPC);
         }
         let repeated = lock_unpoisoned(&self.last_failure).filter(|last| {
-            // Other users' files can hide that this user has freed space, so any change counts.
-            requested >= last.requested
-                && free > 0
-                && free == last.free
-                && last.at.elapsed() < RETRY_PAUSE
+            // Under a quota, other users' files can hide that this user has freed space, so any
+            // change counts. If the whole disk lacks the space, small writes of others do not.
+            let is_same = free == last.free || free < requested.min(last.free + FREED_MIN);
+            requested >= last.requested && free > 0 && is_same && last.at.elapsed() < RETRY_PAUSE
         });
         repeated.map_or(Ok(()), |last| Err(last.errno))
     }
