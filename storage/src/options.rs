@@ -5,9 +5,7 @@ mod internal;
 #[cfg(feature = "sim")]
 mod test_switches;
 
-#[doc(hidden)]
-pub use self::builder::Options;
-pub(crate) use self::internal::OmittedSync;
+pub(crate) use self::{builder::Options, internal::OmittedSync};
 #[doc(inline)]
 pub use crate::{
     envelope::{MasterKey, Mode},

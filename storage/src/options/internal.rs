@@ -17,29 +17,17 @@ pub(crate) struct OpenArguments {
 }
 
 /// The values of the options for tests, which their setters in `test_switches` explain.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TestSwitches {
     pub(crate) omitted_sync: OmittedSync,
     pub(crate) gather_always: bool,
-    pub(crate) carry: bool,
-    pub(crate) shrink_slack: u64,
+    pub(crate) never_carries: bool,
+    pub(crate) shrink_slack: Option<u64>,
     pub(crate) manual_worker: bool,
 }
 
-impl Default for TestSwitches {
-    fn default() -> Self {
-        Self {
-            omitted_sync: OmittedSync(None),
-            gather_always: false,
-            carry: true,
-            shrink_slack: 1 << 20,
-            manual_worker: false,
-        }
-    }
-}
-
 /// The sync that a crash test omits on purpose, if any.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OmittedSync(pub(super) Option<SyncPoint>);
 
 impl OmittedSync {

@@ -26,7 +26,7 @@ impl Options {
     #[doc(hidden)]
     #[must_use]
     pub fn carry(mut self, carry: bool) -> Self {
-        self.test_switches.carry = carry;
+        self.test_switches.never_carries = !carry;
         self
     }
 
@@ -35,7 +35,7 @@ impl Options {
     #[doc(hidden)]
     #[must_use]
     pub fn shrink_slack(mut self, len: u64) -> Self {
-        self.test_switches.shrink_slack = len;
+        self.test_switches.shrink_slack = Some(len);
         self
     }
 

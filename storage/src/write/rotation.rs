@@ -64,7 +64,7 @@ const REPLACE_MAX: u64 = 96 << 10;
 /// The most bytes of batches that an open copies in order to replace the newest segment.
 pub(crate) fn replace_max(options: &Options) -> u64 {
     // An empty segment is replaced in any case.
-    if options.test_switches.carry { options.reserve().min(REPLACE_MAX) } else { 0 }
+    if options.test_switches.never_carries { 0 } else { options.reserve().min(REPLACE_MAX) }
 }
 
 /// Owns the creation of segments, for a full, failed, lost or damaged active one.

@@ -18,6 +18,9 @@ use crate::{
     },
 };
 
+/// The unneeded bytes of files that a small log tolerates before it shrinks.
+const SLACK: u64 = 1 << 20;
+
 impl Reclaimer<'_> {
     /// Starts to shrink the log at the end of a quiet period if that is due, or continues to.
     pub(super) fn shrink(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
@@ -73,8 +76,8 @@ impl Reclaimer<'_> {
             stream.restart_growth();
             let spare_len = space.file_pool.disk_len() + space.ballast.pool_len();
             let spare_len = spare_len.saturating_sub(space.ballast.rename_len());
-            let is_due =
-                usage.should_shrink(spare_len, self.core.options.test_switches.shrink_slack, rate);
+            let slack = self.core.options.test_switches.shrink_slack.unwrap_or(SLACK);
+            let is_due = usage.should_shrink(spare_len, slack, rate);
             if is_due {
                 space.file_pool.release_all();
             }
