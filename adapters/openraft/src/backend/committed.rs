@@ -74,8 +74,8 @@ impl Backend {
             (None, None) => return Ok(None),
         };
         let (purged, last) = self.ids();
-        if last.is_none() && !self.needs_recovery() {
-            // The log has never held an entry, so it has lost none.
+        if last.is_none() && !self.needs_recovery() && log.first_log_index() > 0 {
+            // The log has never held an entry, because entry 0 resets it. So it has lost none.
             return Ok(saved);
         }
         let is_purged = |id: &EntryId| purged.is_some_and(|purged| id.index <= purged.index);

@@ -274,6 +274,18 @@ fn a_committed_id_whose_entry_a_repair_has_dropped_or_replaced_is_not_reported()
     }
 }
 
+#[test]
+fn no_committed_id_is_reported_after_a_repair_has_dropped_entry_0() {
+    let disk = SimFs::new(9);
+    let mut store = LogStore::<C, Bincode>::inline(open(&disk));
+    append(&mut store, entries(0..3, 1)).unwrap();
+    now(store.save_committed(Some(id(1, 1, 2)))).unwrap();
+    drop(store);
+    let mut log = open(&disk);
+    log.trim_tail(0).unwrap();
+    assert_eq!(now(LogStore::<C, Bincode>::inline(log).read_committed()).unwrap(), None);
+}
+
 /// A log that contains the given raw payload and metadata slots.
 fn log_with_raw(entry: &[u8], slots: &[(u64, Class, &[u8])]) -> LogStore<C, Bincode> {
     let mut log = open(&SimFs::new(10));
