@@ -49,7 +49,8 @@ pub enum Error {
     /// The log does not record a valid node id, and cannot be claimed as a new log.
     #[error(
         "the log does not record which node it belongs to; check the directory, or start with \
-         `abstain` if a repair has lost data in it"
+         `abstain` if a repair has lost data in it. If `wal-tool snapshot import` has created it, \
+         restore it as a new cluster, as you would a backup"
     )]
     Nameless,
     /// A peer rejected this node because its directory was wiped or rolled back to an older copy,

@@ -5,7 +5,8 @@
 //! behind it is. Either sends its [`PeerState`] once per heartbeat interval, and the receiver
 //! replies with its own. A healthy cluster exchanges nothing.
 //!
-//! A state may be lost, duplicated or delayed. That can delay an election, but never makes one unsafe.
+//! A state may be lost, duplicated or delayed. That can delay an election, but never makes one
+//! unsafe.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -22,11 +22,12 @@ use hardlog::{
         Base, LogStart,
         slots::{DISOWNED_SLOT, FIRST_MEMBERS_SLOT},
     },
+    snapshot::SnapshotInfo,
 };
 
 use super::{Rescue, stored};
 use crate::{
-    Error, NodeId, identity,
+    Error, NodeId, boot, identity,
     membership::{Configuration, Member, Membership},
     payload::Payload,
 };
@@ -150,8 +151,13 @@ impl Restore {
             return Err(RestoreError::Truncated { last: next.saturating_sub(1) });
         }
         let owner = summary.slot(identity::NODE_SLOT).and_then(|value| identity::decode(&value));
-        let (_, source_cluster) = owner.ok_or(RestoreError::NotANode)?;
         let snapshots = stored::snapshots(&source, log_id, report.mode, keys);
+        let source_cluster = match owner {
+            Some((_, cluster)) => cluster,
+            // An imported snapshot or a repair can leave a node's log without an owner.
+            None if snapshots.list()?.iter().any(names_members) => 0,
+            None => return Err(RestoreError::NotANode),
+        };
         let id_at = |index| stored::id_at(&entries, &*source, index);
         let start = LogStart { first, marked: summary.mark.map(|mark| mark.id), id_at };
         let bases = intact_bases(&snapshots, &start)?;
@@ -175,7 +181,7 @@ impl Restore {
         self.index
     }
 
-    /// The id of the cluster that the backup was taken from.
+    /// The id of the cluster that the backup was taken from, or 0 if its log has lost that.
     #[must_use]
     pub fn source_cluster(&self) -> u64 {
         self.source_cluster
@@ -290,6 +296,10 @@ impl std::fmt::Debug for Restore {
 fn lacks_acknowledged_data(report: &VerifyReport) -> bool {
     report.data_loss() >= Some(DataLoss::SyncedData)
         || report.summary.slot(DISOWNED_SLOT).is_some_and(|rejection| !rejection.is_empty())
+}
+
+fn names_members(snapshot: &SnapshotInfo) -> bool {
+    boot::configuration_of(&snapshot.meta, snapshot.id.index).is_ok()
 }
 
 /// The states from which the log can be replayed, oldest first. Index 0 is the empty state.

@@ -112,6 +112,30 @@ fn a_restore_fails_if_the_backup_lacks_the_required_data() {
 }
 
 #[test]
+fn a_log_that_has_only_a_snapshot_is_restored_if_that_names_members() {
+    let mut cluster = Cluster::start(1);
+    snapshot(&cluster, write(&cluster, "first"));
+    cluster.shutdown(1);
+    let (original, _) = Log::open(cluster.dir(1), cluster.config(1).log).unwrap();
+    let id = original.snapshot_mark().unwrap().id;
+    for is_foreign in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Log::create(dir.path(), Options::new()).unwrap();
+        let mut from = original.snapshots().open(id).unwrap();
+        let meta = if is_foreign { "of another program".into() } else { from.offer().meta };
+        let mut to = log.snapshots().begin(id, &meta).unwrap();
+        std::io::copy(&mut from, &mut to).unwrap();
+        let mut batch = hardlog::Batch::new();
+        log.write(batch.reset(id.index + 1, Some(id)).mark_snapshot(to.commit().unwrap())).unwrap();
+        log.close().unwrap();
+        match Restore::plan(dir.path(), None) {
+            Ok(restore) if !is_foreign => assert_eq!(restored(&cluster, &restore), ["first"]),
+            other => assert!(is_foreign && matches!(other, Err(RestoreError::NotANode))),
+        }
+    }
+}
+
+#[test]
 fn a_snapshot_of_a_replaced_entry_is_not_restored() {
     let mut cluster = Cluster::start(1);
     let [first, last] = ["first", "last"].map(|command| write(&cluster, command));

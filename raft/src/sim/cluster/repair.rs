@@ -1,7 +1,6 @@
 //! Delivers repair requests and responses.
 //!
-//! They use separate connections. The
-//! requesting node retries if a message is lost.
+//! They use separate connections. The requesting node retries if a message is lost.
 
 use hardlog::EntryId;
 
