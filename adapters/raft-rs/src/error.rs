@@ -76,7 +76,8 @@ pub enum Error {
     #[error(
         "cannot start the node: entry {applied} is applied, but the log ends at {last}; check that \
          the log and the state machine belong to the same node, or call save_applied_if_persisted \
-         if the node uses max_apply_unpersisted_log_limit"
+         if the node uses max_apply_unpersisted_log_limit. If a repair has shortened the only \
+         copy, first call compact_to with the applied index, its term and the members"
     )]
     AppliedBeyondLog {
         /// The applied index.
