@@ -23,23 +23,26 @@ impl LogPlanner<'_> {
         Ok(LogPlan { trimmed: Some(self.loss(old, Some(plan.state.first - 1))), ..plan })
     }
 
-    /// Returns the lowest index to which a trim would leave the log with usable entries up to its
-    /// end, or up to the damage that has destroyed its end, if such a trim is allowed.
+    /// Returns the lowest index to which a trim would remove the first entries that are gone, or else
+    /// all damage, if such a trim is allowed.
     pub(in crate::repair::plan) fn first_after_damage(&self) -> Option<Index> {
         let ledger = &self.ours.log.ledger;
         let damaged = ledger.certain_ranges(0).filter(|range| !range.is_intact());
-        let last = if ledger.is_end_lost { self.last_released()? } else { damaged.last()?.last };
+        let last = self
+            .last_released()
+            .or(damaged.last().map(|it| it.last).filter(|_| !ledger.is_end_lost))?;
         let is_possible = |first| !self.report.is_raft_node() && self.last_trimmed(first).is_ok();
         (last + 1..=last.saturating_add(2)).find(|&first| is_possible(first))
     }
 
-    /// Returns the last of the first entries, if the lost end of the log may have trimmed them and
-    /// released their segment.
+    /// Returns the last of the first entries, if a lost batch may have trimmed them and released
+    /// their segment.
     fn last_released(&self) -> Option<Index> {
         let ledger = &self.ours.log.ledger;
         let ranges = ledger.parts(ledger.state.first..ledger.state.next);
         let gone = ranges.take_while(|range| range.status == EntryStatus::Missing).last()?;
-        (self.is_truncated || ledger.is_end_lost).then_some(gone.last)
+        (self.is_truncated || ledger.is_end_lost || self.ours.log.slots_doubtful)
+            .then_some(gone.last)
     }
 
     /// Returns whether the application trims entries that its marked snapshot does not cover.
