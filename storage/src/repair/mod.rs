@@ -41,7 +41,8 @@
 //! # What a plan keeps
 //!
 //! With a replica, a loss can start before the damage, if a lost batch may have truncated those
-//! entries. Lost entries are never replaced by those of a later term than that in the damaged node's hard state.
+//! entries. Lost entries are never replaced by those of a later term than that in the damaged node's
+//! hard state.
 //! A deposed leader's uncommitted entries may stay until the next leader replaces them.
 //!
 //! If the log needs a snapshot and the replica has a different one, the log continues from the
@@ -148,7 +149,7 @@ impl<'a> RepairOptions<'a> {
             group: key,
             keys: &[],
             allows_plaintext: true,
-            may_cut: |_| false,
+            may_cut: |_, _| false,
         }
     }
 
@@ -164,7 +165,7 @@ pub struct RepairRequest<'a> {
     group: Option<u64>,
     keys: &'a [MasterKey],
     allows_plaintext: bool,
-    may_cut: fn(&Summary) -> bool,
+    may_cut: fn(&Summary, bool) -> bool,
 }
 
 impl<'a> RepairRequest<'a> {
@@ -182,10 +183,11 @@ impl<'a> RepairRequest<'a> {
         Self { allows_plaintext, ..self }
     }
 
-    /// Lets a request without a replica or a group cut each damaged group whose log `may_cut` accepts.
+    /// Lets a request without a replica or a group rebuild each damaged group that `may_cut` accepts.
+    /// It gets the group's log, and whether the rebuild drops entries.
     #[doc(hidden)]
     #[must_use]
-    pub const fn cut_groups(self, may_cut: fn(&Summary) -> bool) -> Self {
+    pub const fn cut_groups(self, may_cut: fn(&Summary, bool) -> bool) -> Self {
         Self { may_cut, ..self }
     }
 
@@ -432,7 +434,7 @@ pub struct Plan {
     /// The index from which the replica's entries replace uncommitted ones of a deposed leader.
     pub replaced_from: Option<Index>,
     /// The index from which entries may have been lost: the tail is unproven, nothing shows that
-    /// the replica has all the lost entries, or a [`Step::Rewind`] keeps their predecessors.
+    /// the replica has all the lost entries, or a [`Step::Rewind`] keeps the ones that they replaced.
     pub unproven: Option<Index>,
     /// The lowest index that the repaired log will report as possibly lost, until the application
     /// acknowledges the loss.

@@ -181,7 +181,7 @@ fn untrim_selected(store: &mut Assessment, key: Option<u64>, report: &VerifyRepo
 /// The inputs from which a [`Plan`] is made.
 struct Planner<'a> {
     repair_options: RepairOptions<'a>,
-    may_cut: fn(&Summary) -> bool,
+    may_cut: fn(&Summary, bool) -> bool,
     options: &'a Options,
     mode: PlanMode<'a>,
     report: &'a VerifyReport,

@@ -94,7 +94,7 @@ impl<'a> PlanCommand<'a> {
     ) -> CommandResult {
         let (dir, request) = (self.dir, repair_options.for_group(self.group).with_keys(keys));
         let request = request.allow_plaintext(self.allows_plaintext);
-        let request = request.cut_groups(|log| !advice::is_companion(log));
+        let request = request.cut_groups(|log, drops| !(drops && advice::is_companion(log)));
         // Read the device, like `verify`, so that a repair sees the damage that was reported.
         let disk = repair::retry_reads(Arc::new(DiskFs::new(dir)));
         internal::check_keys(&*disk, keys)?;

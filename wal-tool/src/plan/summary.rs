@@ -1,10 +1,15 @@
 //! Prints the steps of a plan and its effect on the groups, so that the text stays short for any
 //! number of groups.
 
-use std::{collections::BTreeMap, io, mem::discriminant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    mem::discriminant,
+};
 
 use hardlog::{
     DataLoss,
+    internal::HEAD_SLOT,
     repair::{GroupOutcome, GroupPlan, Plan, Step},
 };
 
@@ -14,7 +19,7 @@ use crate::base::{
     out::{Out, Style},
 };
 
-/// Maximum number of key ranges printed for groups that lose nothing.
+/// Maximum number of key ranges printed for groups that lose nothing, and of dropped ranges.
 const KEYS_MAX: usize = 12;
 /// Maximum number of rebuilt groups whose steps are printed one by one.
 const REBUILT_MAX: usize = 3;
@@ -117,8 +122,7 @@ fn describe_group(plan: &Plan, group: &GroupPlan) -> (Option<&'static str>, Stri
     };
     if group.loss.is_some() {
         let slots = if group.slots_doubtful { format!("{SLOTS_WARNING}; ") } else { String::new() };
-        let work = "the entries from the damage on are dropped (--json lists them)";
-        return (Some("LOST"), format!("{work}; {slots}{loss}"));
+        return (Some("LOST"), format!("the entries below are dropped; {slots}{loss}"));
     }
     let work = match (group.rebuilt, group.trimmed) {
         (true, _) if drops_entries => "rebuilt without the entries above; ",
@@ -168,6 +172,40 @@ pub(super) fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
         );
         let count = number::count(same_outcome.len() as u64, "group");
         paragraph(&prefix, &format!("{count} ({}{more}): {message}", spans.join(", ")), out)?;
+        dropped(same_outcome, out)?;
     }
-    Ok(())
+    key_values(plan, out)
+}
+
+/// Prints the entries that the first few of `groups` lose.
+fn dropped(groups: &[&GroupPlan], out: &mut Out) -> io::Result<()> {
+    let mut losses = groups.iter().filter_map(|group| Some((group, group.loss?)));
+    for (group, loss) in losses.by_ref().take(KEYS_MAX) {
+        let rest = if group.window.0 == group.window.1 { "; none is left" } else { "" };
+        out.line(&format!("    group {}: entries {}{rest}", group.key, loss.range()))?;
+    }
+    if losses.next().is_some() { out.line("    … (--json lists all)") } else { Ok(()) }
+}
+
+/// Warns if a region of hardlog-raft-engine loses entries, but keeps its newest key-values.
+fn key_values(plan: &Plan, out: &mut Out) -> io::Result<()> {
+    let mut group = None;
+    let rewound = plan.steps.iter().filter_map(|step| {
+        if let Step::RebuildGroup(key) = step {
+            group = Some(*key);
+        }
+        group.filter(|_| matches!(step, Step::Rewind(..)))
+    });
+    let rewound: BTreeSet<u64> = rewound.collect();
+    let cut = plan.groups.iter().filter(|it| it.loss.is_some() || drops_entries(plan, it));
+    let cut: BTreeSet<u64> = cut.map(|it| it.key).filter(|key| !rewound.contains(key)).collect();
+    let mut logs = plan.report.added().filter(|it| it.key.is_some_and(|key| cut.contains(&key)));
+    if plan.loss.is_none() && plan.trimmed.is_some()
+        || !logs.any(|it| it.log.slot(HEAD_SLOT).is_some())
+    {
+        return Ok(());
+    }
+    let text = "the key-values keep their newest values, so a Raft state among them may name \
+                dropped entries; correct it before the node serves";
+    paragraph("  ", text, out)
 }

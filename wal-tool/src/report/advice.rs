@@ -8,7 +8,9 @@ use std::{io, path::Path};
 use hardlog::{
     DataLoss,
     fs::LockState,
-    inspect::{Advice, Code, Condition, Finding, Outcome, Severity, Summary, VerifyReport},
+    inspect::{
+        Advice, Code, Condition, Finding, GroupSummary, Outcome, Severity, Summary, VerifyReport,
+    },
     internal::{OnlyCopyStep, layout::RAFT_ENGINE_MARKER, location},
 };
 use hardlog_adapter_core::key_values::OWNER_SLOT;
@@ -215,16 +217,30 @@ fn step_for_damage(
     let key = match others[..] {
         [] if companions.is_empty() => first,
         [] => {
-            let purpose = "do not repair it: the damaged key-values may be obsolete, and this \
-                           shows whether the node can start";
+            let purpose = "this shows whether the node can start, because the damaged key-values \
+                           may be obsolete. If it cannot, try repair without --group";
             let key = if report.key_id.is_some() { " --key-file KEY-FILE" } else { "" };
             return (purpose, format!("hardlog-resolve {}{key}", next::shell_quote(dir)));
         }
         // Without the key, it may be a companion.
-        [only] if !(report.unauthenticated && has_regions(dir)) => only.key,
+        [only] if companions.is_empty() && !(report.unauthenticated && has_regions(dir)) => {
+            only.key
+        }
         _ => None,
     };
-    ("this shows what can be saved", next::with_key("repair", dir, GroupSelector { key }))
+    let is_lacking = |group: &&GroupSummary| group.condition == Condition::Lacking;
+    let lacks_only_entries =
+        !others.is_empty() && companions.is_empty() && others.iter().all(is_lacking);
+    let purpose = if lacks_only_entries
+        && has_regions(dir)
+        && report.logs_with_loss().next().is_none()
+    {
+        "the node can start as it is, and only reads of the damaged entries fail. This shows what \
+         a repair would drop"
+    } else {
+        "this shows what can be saved"
+    };
+    (purpose, next::with_key("repair", dir, GroupSelector { key }))
 }
 
 /// Returns whether `log` holds the key-values of a region of hardlog-raft-engine. Cutting it costs

@@ -1,6 +1,9 @@
 //! The key-values of hardlog-raft-engine.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use hardlog_effort::{files::tree, payloads::Payloads};
 use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
@@ -114,6 +117,39 @@ fn the_advice_after_a_loss_names_the_program_that_lets_the_node_start() {
     tool(home, &format!("{command} --apply --plan-digest {digest} --accept-loss 2..2"));
     let verified = text(&tool(home, "verify n1").stdout);
     assert!(verified.contains("hardlog-resolve"), "{verified}");
+}
+
+/// Writes large values to region 1, in segments of 64 KiB. Returns the segments, oldest first.
+fn write_segments(dir: &Path) -> Vec<PathBuf> {
+    let dir_text = dir.to_string_lossy().into_owned();
+    let config =
+        Config { dir: dir_text, target_file_size: ReadableSize::kb(64), ..Config::default() };
+    let engine = Engine::open(config).expect("open the engine");
+    for index in 1..=200 {
+        let mut batch = LogBatch::default();
+        let value = Payloads::new(1).incompressible(index, 1000);
+        batch.put(1, vec![b'k', index.to_le_bytes()[0]], value).expect("add the put");
+        engine.write(&mut batch, true).expect("write the batch");
+    }
+    drop(engine);
+    tree(dir)
+        .into_keys()
+        .filter(|path| path.parent() == Some(dir) && path.extension() == Some("wal".as_ref()))
+        .collect()
+}
+
+#[test]
+fn a_repair_rebuilds_a_companion_that_has_lost_no_entry() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    let newest = write_segments(&home.join("n1")).pop().expect("a segment");
+    let before = keys::succeed(home, "values n1");
+    let mut bytes = fs::read(&newest).expect("read the segment");
+    // This page holds State.
+    bytes[8192..12288].fill(0);
+    fs::write(&newest, bytes).expect("write the segment");
+    drills::apply(home, "repair n1");
+    assert_eq!(text(&tool(home, "values n1").stdout), before);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use super::{LogPlan, Planner, log::LogPlanner};
 use crate::{
     assess::Assessment,
+    batch::groups::GroupNumber,
     fs::Fs,
     repair::{
         GroupOutcome, Obstacle, Plan, Refusal, RepairError,
@@ -33,7 +34,7 @@ impl Planner<'_> {
             store.logs.values().map(move |log| (log.key, LogSource::new(fs, store, log)))
         });
         let by_key: BTreeMap<_, _> = theirs.collect();
-        let wanted = self.report.added().filter(|it| replica.is_some() || (self.may_cut)(&it.log));
+        let wanted = self.report.added().filter(|it| self.may_rebuild(it.number, false));
         let logs = wanted.filter_map(|group| store.logs.get(&group.number));
         let mut restored = Vec::new();
         let mut pairs = Vec::new();
@@ -51,6 +52,12 @@ impl Planner<'_> {
         Ok(restored)
     }
 
+    fn may_rebuild(&self, number: GroupNumber, drops_entries: bool) -> bool {
+        let at = self.report.groups.partition_point(|group| group.number < number);
+        self.repair_options.replica.is_some()
+            || (self.may_cut)(&self.report.groups[at].log, drops_entries)
+    }
+
     /// Plans groups with one pass that compares their entries, and one that measures them.
     fn restore_together(
         &self,
@@ -62,6 +69,7 @@ impl Planner<'_> {
         for (&pair, fingerprints) in pairs.iter().zip(&fingerprints) {
             let planner = self.log_planner(pair, fingerprints);
             match plan_group(&planner)? {
+                Ok(cut) if !self.may_rebuild(cut.number, cut.loss.is_some()) => {}
                 Ok(rebuilt) => planned.push((planner, rebuilt)),
                 Err(obstacle) => plan.record_group(planner.ours.log.key, Err(obstacle)),
             }
