@@ -145,8 +145,8 @@ fn a_repair_rebuilds_a_companion_that_has_lost_no_entry() {
     let newest = write_segments(&home.join("n1")).pop().expect("a segment");
     let before = keys::succeed(home, "values n1");
     let mut bytes = fs::read(&newest).expect("read the segment");
-    // This page holds State.
-    bytes[8192..12288].fill(0);
+    // This is the header of State.
+    bytes[8192..8224].fill(0);
     fs::write(&newest, bytes).expect("write the segment");
     drills::apply(home, "repair n1");
     assert_eq!(text(&tool(home, "values n1").stdout), before);
