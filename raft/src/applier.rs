@@ -27,7 +27,7 @@ use hardlog::{
 };
 
 use crate::{
-    apply_queue::ApplyQueue,
+    apply_queue::{ApplyQueue, Requester},
     boot,
     error::Error,
     inbox::Inbox,
@@ -73,6 +73,7 @@ pub(crate) struct SnapshotJob {
     id: EntryId,
     configuration: Configuration,
     view: Box<dyn FrozenSnapshot>,
+    requester: Requester,
 }
 
 /// Tracks when a snapshot is due, and sends jobs to the snapshot writer thread.
@@ -134,7 +135,7 @@ impl<S: StateMachine> Applier<S> {
             return Ok(false);
         }
         // The id is unavailable only before the log's index range, which a snapshot already covers.
-        if pass.wants_snapshot
+        if let Some(requester) = pass.wants_snapshot
             && let Ok(id) = self.reader.id_at(self.status_cell.applied())
         {
             if self.resume.is_past(id.index) {
@@ -145,7 +146,7 @@ impl<S: StateMachine> Applier<S> {
                     id.index
                 );
             }
-            self.start_snapshot(id);
+            self.start_snapshot(id, requester);
         }
         self.queue.finish_pass();
         Ok(true)
@@ -311,15 +312,15 @@ impl<S: StateMachine> Applier<S> {
                     last.index
                 );
             }
-            self.start_snapshot(last);
+            self.start_snapshot(last, Requester::Node);
         } else if self.space_watch.is_due(since, size) {
-            self.start_snapshot(last);
+            self.start_snapshot(last, Requester::Node);
         }
     }
 
     /// Starts a snapshot at `last`, the last applied entry. Does nothing if one is already being
     /// written.
-    fn start_snapshot(&mut self, last: EntryId) {
+    fn start_snapshot(&mut self, last: EntryId, requester: Requester) {
         // No entry holds the founding members. A joining node therefore knows no members until it
         // has applied a membership change, and its snapshot would be useless to others.
         if self.configuration.membership.is_empty() {
@@ -347,7 +348,7 @@ impl<S: StateMachine> Applier<S> {
             return trigger.busy.store(false, Ordering::Release);
         }
         let (configuration, view) = (self.configuration.clone(), self.machine.snapshot());
-        if trigger.jobs.send(SnapshotJob { id: last, configuration, view }).is_err() {
+        if trigger.jobs.send(SnapshotJob { id: last, configuration, view, requester }).is_err() {
             tracing::warn!("cannot take a snapshot: the snapshot writer thread has exited");
         }
     }
@@ -386,9 +387,13 @@ impl SnapshotJob {
         });
         let mark = written.ok()?;
         // A quiet node has no new entry at which it could replace its older snapshots, so writing the
-        // marked one again does that. A sole voter keeps them, because it has no other copy.
-        if self.configuration.membership.voters().iter().count() > 1
-            && let Err(error) = store.keep_only_marked(mark.id.index)
+        // marked one again does that. A sole voter keeps them, because it has no other copy. The
+        // node's own requests keep them too, because a full disk needs their space for the next one.
+        if self.requester == Requester::Application
+            && self.configuration.membership.voters().iter().count() > 1
+            && let Err(error) = store
+                .superseding_mark(mark.id.index)
+                .and_then(|id| id.map(|id| store.remove_older(id, 1)).transpose())
         {
             tracing::warn!(%error, "failed to delete older snapshots; take a snapshot again");
         }
@@ -408,6 +413,31 @@ impl SnapshotJob {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_application_has_older_snapshots_deleted() {
+        use hardlog::{Log, Options, fs::sim::SimFs};
+
+        use crate::membership::{Member, Membership};
+        let options = Options::new().background(false);
+        let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        log.append_commands(1, ["a", "b"]).unwrap();
+        let membership = Membership::of([1, 2].map(|id| (id, Member::default())));
+        let requests = [(1, Requester::Node), (2, Requester::Node), (2, Requester::Node)];
+        let counts =
+            requests.into_iter().chain([(2, Requester::Application)]).map(|(index, by)| {
+                let job = SnapshotJob {
+                    id: EntryId::new(index, 1),
+                    configuration: Configuration { index: 0, membership: membership.clone() },
+                    view: Box::new(b"state".to_vec()),
+                    requester: by,
+                };
+                let Some(Report::SnapshotTaken(mark)) = job.run(&log.snapshots()) else { panic!() };
+                log.mark_snapshot(mark).unwrap();
+                log.snapshots().list().unwrap().len()
+            });
+        assert_eq!(counts.collect::<Vec<_>>(), [1, 2, 2, 1]);
+    }
 
     #[test]
     fn a_writer_that_delays_the_next_snapshot_is_reported_once_per_interval() {

@@ -34,19 +34,27 @@ pub(crate) struct PendingRead {
     pub(crate) call: Call<()>,
 }
 
+/// Who wants a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Requester {
+    Node,
+    /// The application, through `Handle::take_snapshot`.
+    Application,
+}
+
 /// The work that the apply thread does before it looks at the queue again.
 #[derive(Clone, Copy)]
 pub(crate) struct Pass {
     /// The index that the state machine must reach.
     pub(crate) target: Index,
-    /// Whether to take a snapshot there, even if none is due.
-    pub(crate) wants_snapshot: bool,
+    /// Set to take a snapshot there, even if none is due.
+    pub(crate) wants_snapshot: Option<Requester>,
 }
 
 #[derive(Default)]
 struct State {
     target: Index,
-    wants_snapshot: bool,
+    wants_snapshot: Option<Requester>,
     /// Proposals at or before `target`, in index order.
     proposals: VecDeque<PendingProposal>,
     /// Reads at or before `target`, oldest first.
@@ -123,12 +131,13 @@ impl ApplyQueue {
         let mut state = self.lock();
         state.has_new_work = false;
         state.is_in_pass = true;
-        Pass { target: state.target, wants_snapshot: std::mem::take(&mut state.wants_snapshot) }
+        Pass { target: state.target, wants_snapshot: state.wants_snapshot.take() }
     }
 
     /// Leaves `pass` unfinished, to be retried.
     pub(crate) fn suspend_pass(&self, pass: Pass) {
-        self.lock().wants_snapshot |= pass.wants_snapshot;
+        let mut state = self.lock();
+        state.wants_snapshot = state.wants_snapshot.max(pass.wants_snapshot);
     }
 
     pub(crate) fn finish_pass(&self) {
@@ -183,8 +192,8 @@ impl ApplySender {
     }
 
     /// Requests a snapshot at the target or later, whether one is due or not.
-    pub(crate) fn request_snapshot(&self) {
-        self.add_work(|state| state.wants_snapshot = true);
+    pub(crate) fn request_snapshot(&self, by: Requester) {
+        self.add_work(|state| state.wants_snapshot = state.wants_snapshot.max(Some(by)));
     }
 
     fn add_work(&self, add: impl FnOnce(&mut State)) {

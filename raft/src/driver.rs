@@ -71,7 +71,7 @@ use self::{
     transfer::{LastChunk, Transfers},
 };
 use crate::{
-    apply_queue::{ApplySender, PendingProposal, PendingRead},
+    apply_queue::{ApplySender, PendingProposal, PendingRead, Requester},
     call::{AdminRequest, Call, ProposeError},
     config::Policy,
     core::{Core, Install, PeerState, RoleName},
@@ -346,7 +346,7 @@ impl Driver {
             AdminRequest::ForceChange(change, call) => self.change(&change, call),
             AdminRequest::EndGrace(call) => self.end_grace(call),
             AdminRequest::Transfer(to, call) => self.start_leader_transfer(to, call),
-            AdminRequest::Snapshot => self.applier.request_snapshot(),
+            AdminRequest::Snapshot => self.applier.request_snapshot(Requester::Application),
         }
     }
 
@@ -393,7 +393,7 @@ impl Driver {
                 self.transfers.remove(to);
                 self.core.snapshot_failed(to);
                 // The file is probably corrupt. The state machine is intact, so take a new one.
-                self.applier.request_snapshot();
+                self.applier.request_snapshot(Requester::Node);
             }
             Report::ChunkStored { from, id, offset } => {
                 self.core.want_chunk(from, id, offset);

@@ -15,6 +15,7 @@ use hardlog::{EntryId, Index, SnapshotMark, types::FaultyEntry};
 
 use super::{Driver, Output};
 use crate::{
+    apply_queue::Requester,
     core::Lookup,
     error::Error,
     message::{NodeId, SnapshotChunk},
@@ -379,7 +380,7 @@ impl Driver {
         if self.snapshot_index() >= last_faulty {
             self.trim_to_snapshot();
         } else {
-            self.applier.request_snapshot();
+            self.applier.request_snapshot(Requester::Node);
         }
     }
 

@@ -11,7 +11,7 @@
 use hardlog::{Error as LogError, Index};
 
 use super::Driver;
-use crate::config::Mutation;
+use crate::{apply_queue::Requester, config::Mutation};
 
 /// A disk that has no room for a smaller command is simply full.
 const LARGE_LEN_MIN: u64 = 1 << 20;
@@ -110,7 +110,7 @@ impl Driver {
         );
         self.trim_to_snapshot();
         if self.dispatched > self.snapshot_index() {
-            self.applier.request_snapshot();
+            self.applier.request_snapshot(Requester::Node);
         }
         if let Some(turn) = earlier_count.checked_sub(1) {
             self.hand_over_for_room(turn);

@@ -6,8 +6,8 @@ use hardlog::{Batch, Class, Error as LogError, Index, SnapshotMark, Ticket};
 
 use super::{Driver, Output};
 use crate::{
-    boot, durable::SaveNumber, error::Error, ready::Save, rollback, status::WriteBlock,
-    trace::EventKind,
+    apply_queue::Requester, boot, durable::SaveNumber, error::Error, ready::Save, rollback,
+    status::WriteBlock, trace::EventKind,
 };
 
 impl Driver {
@@ -173,7 +173,7 @@ impl Driver {
 
     fn request_needed_snapshot(&mut self) {
         if self.snapshot_retry.take_attempt(self.core.ticks(), self.snapshot_index()) {
-            self.applier.request_snapshot();
+            self.applier.request_snapshot(Requester::Node);
         }
     }
 

@@ -60,7 +60,7 @@ pub(crate) use self::{
     shortage::{is_full, is_known_to_lack, is_shortage, lacks_descriptors_or_memory},
     staging::StagingRole,
     sync_point::SyncPoint,
-    uncached::{Uncached, uncached},
+    uncached::Uncached,
 };
 
 /// The names of the file in `tmp/` with which a writer tests renames, before and after its rename.

@@ -20,12 +20,7 @@ use super::{Access, Dir, DirEntry, File, Fs, LockState, forward::forward};
 
 /// Wraps `fs` so that every file opened with [`Access::Read`] [bypasses the page
 /// cache](File::bypass_cache), if it can. A full verification and a repair do this themselves.
-#[must_use]
-pub(crate) fn uncached(fs: Arc<dyn Fs>) -> Arc<dyn Fs> {
-    Arc::new(Uncached::new(fs))
-}
-
-/// See [`uncached()`]. `P` is a reference or a pointer to the wrapped file system.
+/// `P` is a reference or a pointer to the wrapped file system.
 #[derive(Debug)]
 pub(crate) struct Uncached<P> {
     fs: P,

@@ -22,7 +22,7 @@ use crate::{
     entry::{Entry, Index},
     envelope::{Mode, Stored},
     error::{Error, Result},
-    fs::{Dir, Fs, uncached},
+    fs::{Dir, Fs, Uncached},
     inspect::{VerifyOptions, VerifyReport, verify_with_keys},
     layout::{SnapshotName, segment_name},
     open::{preserved::preserve, report::RecoveryReport},
@@ -114,7 +114,7 @@ impl RepairRequest<'_> {
             drop(directory::lock(&**fs)?);
         }
         let options = &self.add_keys(&how.options);
-        let device = uncached(Arc::clone(fs));
+        let device: Arc<dyn Fs> = Arc::new(Uncached::new(Arc::clone(fs)));
         let mut plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
         let lock = execute(&device, &self.repair_options, &plan, how)?;

@@ -130,7 +130,7 @@ impl SnapshotFiles {
             let name = unfinished_name(&snapshot.file_name(), number);
             debug_assert_eq!(SnapshotName::parse(&name), None, "{name} would pass for complete");
             tries += 1;
-            match claim.run(PAGE, || self.fs.create(Dir::Snapshots, &name)) {
+            match claim.run(PAGE, || self.fs.create(Dir::Snapshots, &name), || {}) {
                 Ok(file) => return Ok((file, name)),
                 // The name belongs to a leftover file or another store's writer. Try the next one.
                 Err(e) if e.kind() == ErrorKind::AlreadyExists && tries < NAME_TRIES => {}
@@ -152,7 +152,7 @@ impl SnapshotFiles {
         debug_assert_eq!(SnapshotName::parse(unfinished), None, "{unfinished} is already final");
         let rename = || self.fs.rename((Dir::Snapshots, unfinished), (Dir::Snapshots, &name));
         // After an error the file may have either name, so the next call lists the directory.
-        claim.run(PAGE, rename).inspect_err(|_| self.invalidate())?;
+        claim.run(PAGE, rename, || {}).inspect_err(|_| self.invalidate())?;
         self.scrubs.forget(to);
         if let Some(listing) = &mut *self.cached() {
             listing.insert(to, len);

@@ -34,11 +34,14 @@ pub(crate) enum Effort {
     OlderSnapshots,
 }
 
+/// A snapshot's group, what the log is to give up for it, and the bytes that it needs.
+pub(crate) type Need = (GroupNumber, Effort, u64);
+
 /// The open log that shares its directory with the snapshots. The caller holds none of its locks.
 pub(crate) trait Owner: fmt::Debug + Send + Sync {
-    /// Frees space for `len` bytes of a snapshot of `group`. The log takes only what it needs until the
-    /// result is dropped. Returns `None` if it is closed.
-    fn yield_space(&self, group: GroupNumber, effort: Effort, len: u64) -> Option<Arc<()>>;
+    /// Frees space for a snapshot, and calls `keep`, which may allocate it. The log takes only what
+    /// it needs until the result is dropped. Returns `None` if it is closed.
+    fn yield_space(&self, need: Need, keep: &mut dyn FnMut()) -> Option<Arc<()>>;
 
     /// Tells it that a snapshot of `group` has got its final name.
     fn record_commit(&self, group: GroupNumber);
@@ -66,16 +69,8 @@ impl Claim {
     }
 
     /// Runs a call that changes `snapshots/` and needs about `len` bytes. It must be repeatable.
+    /// `keep` is called each time that the log has freed space, and may allocate it.
     pub(super) fn run<T>(
-        &mut self,
-        len: u64,
-        call: impl FnMut() -> io::Result<T>,
-    ) -> io::Result<T> {
-        self.run_and_keep(len, call, || {})
-    }
-
-    /// Like [`Self::run`], and calls `keep` each time that the log has freed space.
-    pub(super) fn run_and_keep<T>(
         &mut self,
         len: u64,
         mut call: impl FnMut() -> io::Result<T>,
@@ -89,11 +84,11 @@ impl Claim {
                 result => return result,
             };
             let owner = self.owner.as_ref().and_then(Weak::upgrade);
-            self.yielded = efforts.next().and_then(|it| owner?.yield_space(self.group, it, len));
+            let need = efforts.next().map(|effort| (self.group, effort, len));
+            self.yielded = need.and_then(|need| owner?.yield_space(need, &mut keep));
             if self.yielded.is_none() {
                 return Err(error);
             }
-            keep();
         }
     }
 }

@@ -305,23 +305,23 @@ impl SnapshotStore {
         self.remove_obsolete(&[(self.group, Some(newest_marked))].into(), kept)
     }
 
-    /// Deletes all snapshots before the marked one, if that is at `index_min` or later. Waits for the
-    /// disk, and does nothing while a hold or a backup defers deletions. For `hardlog-raft`.
+    /// Returns the marked snapshot if it is at `index_min` or later, and there are older ones that
+    /// [`Self::remove_older`] may delete now. Waits for the disk. A hold or a backup defers deletions.
     ///
     /// # Errors
-    /// Those of [`Self::verify`] for the marked snapshot, in which case nothing is deleted; `Io`.
+    /// Those of [`Self::verify`] for the marked snapshot.
     #[doc(hidden)]
-    pub fn keep_only_marked(&self, index_min: Index) -> Result<usize> {
+    pub fn superseding_mark(&self, index_min: Index) -> Result<Option<EntryId>> {
         let owner = self.files.owner.get().and_then(Weak::upgrade);
         let proven_mark = || owner.as_ref()?.proven_mark(self.group, index_min);
         let marked = proven_mark();
         let oldest = self.listing()?.into_keys().next();
         let Some(marked) = marked.filter(|id| oldest.is_some_and(|it| it.index < id.index)) else {
-            return Ok(0);
+            return Ok(None);
         };
         self.verify(marked)?;
         // A hold or a backup may have begun meanwhile.
-        if proven_mark() == Some(marked) { self.remove_older(marked, 1) } else { Ok(0) }
+        Ok(proven_mark().filter(|id| *id == marked))
     }
 
     /// The file length of the newest snapshot, or 0 if there is none or that is unknown.

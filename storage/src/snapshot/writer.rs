@@ -165,7 +165,8 @@ impl SnapshotWriter {
         let chunk_count = len.div_ceil(u64::from(self.header.chunk_size) - margins);
         let stored_len = len.saturating_add(chunk_count.saturating_mul(margins));
         let len = FileLayout::new(&self.header, stored_len).map_or(len, |layout| layout.file_len);
-        let allocated = self.claim.run(len, || self.file.allocate(len));
+        let allocate = || self.file.allocate(len);
+        let allocated = self.claim.run(len, allocate, || drop(self.store.permit().run(allocate)));
         allocated.map_err(|e| Error::io("receive a snapshot into", self.path(), e))
     }
 
@@ -351,7 +352,7 @@ impl SnapshotWriter {
         let Self { store, file, claim, has_repeated, .. } = self;
         let done = write_in_steps_with(&**file, bytes, self.offset, |piece, offset| {
             let write = || write_full(&**file, piece, offset);
-            claim.run_and_keep(piece.len() as u64, write, || {
+            claim.run(piece.len() as u64, write, || {
                 *has_repeated = true;
                 let len = store.newest_len();
                 // Appends would take what has been freed, so the file gets its likely length. If that

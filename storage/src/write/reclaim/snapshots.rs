@@ -8,11 +8,11 @@ use crate::{
     core::{Writer, reserve::SpaceReserve},
     entry::{EntryId, Index},
     error::Result,
-    snapshot::space::{Effort, Owner},
+    snapshot::space::{Effort, Need, Owner},
 };
 
 impl Owner for Reclamation {
-    fn yield_space(&self, group: GroupNumber, effort: Effort, len: u64) -> Option<Arc<()>> {
+    fn yield_space(&self, (group, effort, len): Need, keep: &mut dyn FnMut()) -> Option<Arc<()>> {
         let core = self.rotation.core();
         let claim = core.with_space(|space, stream| {
             // A snapshot can outlive the directory lock.
@@ -20,11 +20,20 @@ impl Owner for Reclamation {
             space.file_pool.release_all();
             Some(stream.yield_space())
         })?;
+        let mut writer = None;
         let result = match effort {
             Effort::SpareFiles => Ok(()),
             Effort::Obsolete | Effort::Pass => self.reclaim_for_snapshot(effort, len),
-            Effort::OlderSnapshots => core.snapshots.of_group(group).keep_only_marked(0).map(drop),
+            Effort::OlderSnapshots => {
+                let store = core.snapshots.of_group(group);
+                let marked = store.superseding_mark(0);
+                // If an append took this space, no later snapshot might fit, and so no trim follow.
+                writer = Some(core.slow_writer());
+                marked.and_then(|id| id.map_or(Ok(0), |id| store.remove_older(id, 1))).map(drop)
+            }
         };
+        keep();
+        drop(writer);
         core.report("reclaim space", result);
         Some(claim)
     }

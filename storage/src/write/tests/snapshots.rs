@@ -201,12 +201,13 @@ fn older_snapshots_are_given_up_only_for_a_mark_that_survives_a_power_cut() {
     let older = take(&mut log);
     log.mark_snapshot(older).unwrap();
     let newer = take(&mut log);
-    assert_eq!(log.snapshots().keep_only_marked(newer.id.index).unwrap(), 0, "it is not marked");
+    assert_eq!(log.snapshots().superseding_mark(newer.id.index).unwrap(), None, "it is not marked");
     log.mark_snapshot(newer).unwrap();
     let hold = log.wal().hold();
-    assert_eq!(log.snapshots().keep_only_marked(newer.id.index).unwrap(), 0);
+    assert_eq!(log.snapshots().superseding_mark(newer.id.index).unwrap(), None);
     drop(hold);
-    assert_eq!(log.snapshots().keep_only_marked(newer.id.index).unwrap(), 1);
+    assert_eq!(log.snapshots().superseding_mark(newer.id.index).unwrap(), Some(newer.id));
+    assert_eq!(log.snapshots().remove_older(newer.id, 1).unwrap(), 1);
     let (model, rng) = (crate::fs::sim::Model::Strict, &mut crate::fs::sim::Rng::new(1));
     for image in fs.crash_images(model, 8, rng) {
         let (log, _) = Log::open_on(Arc::new(image.fs), options(4 * MIB)).unwrap();
@@ -250,9 +251,19 @@ fn appends_cannot_take_the_space_of_the_older_snapshot() {
     let fill = |log: &mut Log| while log.append_commands(1, [vec![7; 64 << 10]]).is_ok() {};
     fill(&mut log);
     let mut writer = log.snapshots().begin(log.last_id().unwrap(), b"").unwrap();
+    let (wal, (sender, exclusions)) = (Arc::clone(log.wal()), std::sync::mpsc::channel());
+    fs.on_step(move |_, step| {
+        let is_swap = step.call == Call::Unlink || step.call == Call::Allocate && !step.failed;
+        if step.dir == Dir::Snapshots && is_swap {
+            sender.send(wal.writer_lock.if_idle().is_none()).unwrap();
+        }
+    });
     for _ in 0..4 {
         writer.write_all(&vec![7; 1 << 20]).unwrap();
         fill(&mut log);
     }
+    fs.clear_hook();
     writer.commit().unwrap();
+    let exclusions: Vec<_> = exclusions.iter().collect();
+    assert_eq!(exclusions, [true; 2], "no append comes between the deletion and the allocation");
 }
