@@ -60,7 +60,9 @@ impl Allocator {
             let free = system::free_space(file).unwrap_or(0);
             self.check_room(file, requested, free)?;
             system::reserve(file, start..len).inspect_err(|error| {
+                // btrfs reports the space of deleted files as free only after another attempt.
                 if let Some(errno) = Errno::from_io_error(error).filter(|_| is_full(error))
+                    && system::copy_on_write_name(file).is_none()
                     && allocated_len(file).is_ok_and(|now| now > allocated)
                 {
                     let failure = PartialAllocation { at: Instant::now(), errno, requested, free };
