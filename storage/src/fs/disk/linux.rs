@@ -296,8 +296,11 @@ pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
 /// Returns the most that an allocation by any process can get, if there is such a limit. XFS and
 /// btrfs may free the blocks of deleted files only when an allocation needs them.
 pub(super) fn free_space_max(file: &fs::File) -> Option<u64> {
-    file_system_type(file).filter(|kind| matches!(*kind, EXT4 | TMPFS))?;
-    fstatvfs(file).ok().map(|stat| stat.f_bfree.saturating_mul(stat.f_frsize))
+    let kind = file_system_type(file).filter(|kind| matches!(*kind, EXT4 | TMPFS))?;
+    let stat = fstatvfs(file).ok()?;
+    // ext4 keeps 2% of its blocks, or at most 4096, for its own metadata.
+    let kept = if kind == EXT4 { (stat.f_blocks / 50).min(4096) } else { 0 };
+    Some(stat.f_bfree.saturating_sub(kept).max(stat.f_bavail).saturating_mul(stat.f_frsize))
 }
 
 /// Returns the free blocks that a rename needs if the directory `dir` has to grow.
