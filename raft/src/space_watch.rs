@@ -40,7 +40,8 @@ impl SpaceWatch {
         let len = snapshot_len();
         let is_short = free / 2 <= len;
         let was_short = std::mem::replace(&mut self.was_short, is_short);
-        grown_len >= len.max(free) || is_short && !was_short && free > len
+        // It may fit even if less is free, because the log gives up what it has preallocated.
+        grown_len >= len.max(free) || is_short && !was_short
     }
 }
 
