@@ -250,7 +250,6 @@ fn appends_cannot_take_the_space_of_the_older_snapshot() {
     fs.set_capacity(Some(fs.used()));
     let fill = |log: &mut Log| while log.append_commands(1, [vec![7; 64 << 10]]).is_ok() {};
     fill(&mut log);
-    let mut writer = log.snapshots().begin(log.last_id().unwrap(), b"").unwrap();
     let (wal, (sender, exclusions)) = (Arc::clone(log.wal()), std::sync::mpsc::channel());
     fs.on_step(move |_, step| {
         let is_swap = step.call == Call::Unlink || step.call == Call::Allocate && !step.failed;
@@ -258,6 +257,7 @@ fn appends_cannot_take_the_space_of_the_older_snapshot() {
             sender.send(wal.writer_lock.if_idle().is_none()).unwrap();
         }
     });
+    let mut writer = log.snapshots().begin(log.last_id().unwrap(), b"").unwrap();
     for _ in 0..4 {
         writer.write_all(&vec![7; 1 << 20]).unwrap();
         fill(&mut log);
