@@ -166,7 +166,9 @@ impl SnapshotWriter {
         let stored_len = len.saturating_add(chunk_count.saturating_mul(margins));
         let len = FileLayout::new(&self.header, stored_len).map_or(len, |layout| layout.file_len);
         let allocate = || self.file.allocate(len);
-        let allocated = self.claim.run(len, allocate, || drop(self.store.permit().run(allocate)));
+        // If this fails, so does the next attempt, which reports the error.
+        let keep = || drop(self.store.permit().run(allocate));
+        let allocated = self.claim.run(len, allocate, keep);
         allocated.map_err(|e| Error::io("receive a snapshot into", self.path(), e))
     }
 
