@@ -64,7 +64,6 @@ pub fn child(run: impl FnOnce(&[&str], &Path) -> Option<Result<()>>) -> Option<E
 }
 
 /// Prints the error, if there is one.
-#[must_use]
 pub fn exit_code(result: Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
     eprintln!("benchmark failed: {}", printable(error.to_string()));

@@ -78,7 +78,6 @@ pub fn child() -> Option<ExitCode> {
 
 /// Runs the measurements that `args` select. A relative directory is resolved against `base`.
 /// `default_dir` is measured if there is none.
-#[must_use]
 pub fn main(args: Args, base: &Path, default_dir: &Path) -> ExitCode {
     let dir = base.join(args.dir.as_deref().unwrap_or(default_dir));
     let mut plan =

@@ -51,7 +51,7 @@ impl Reservation {
         } else {
             let (more, max) = (bytes - self.bytes, self.budget.max);
             let grow = |used: usize| used.checked_add(more).filter(|used| *used <= max);
-            if self.budget.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
+            if self.budget.used.try_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
                 return false;
             }
         }

@@ -10,11 +10,11 @@ mod validity;
 use std::{net::IpAddr, path::Path, time::Duration};
 
 use hardlog::internal::printable;
+use hardlog_raft::internal::crypto_provider;
 use hardlog_raft::transport::{Tls, TlsError};
 use rustls::{
     CertificateError, RootCertStore,
     client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
-    crypto::ring,
     pki_types::{CertificateDer, UnixTime},
     server::ParsedCertificate,
 };
@@ -218,7 +218,7 @@ fn client_warning(
     let leaf = ParsedCertificate::try_from(leaf).map_err(|_| unusable("is malformed"))?;
     // The node does not know which CAs its clients trust. Verification looks for the issuer last, so
     // an unknown issuer means that the other checks have passed.
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = crypto_provider().signature_verification_algorithms.all;
     let roots = RootCertStore::empty();
     let verified = verify_server_cert_signed_by_trust_anchor(
         &leaf,

@@ -11,10 +11,10 @@ use std::{
 };
 
 use hardlog::internal::printable;
+use hardlog_raft::internal::crypto_provider;
 use hardlog_raft::transport::{Tls, TlsError};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned,
-    crypto::ring,
     pki_types::{CertificateDer, ServerName},
     server::WebPkiClientVerifier,
     version::TLS13,
@@ -45,7 +45,7 @@ impl ServerTls {
     /// # Errors
     /// Fails if a file is unreadable or unsuitable, or if the key is not the certificate's.
     pub fn from_files(identity: Identity<'_>, authority: Option<&Path>) -> Result<Self, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let authorities = authority.map(Tls::read_certificates).transpose()?.unwrap_or_default();
         let verifier = match authority {
             Some(path) => WebPkiClientVerifier::builder_with_provider(
@@ -103,7 +103,7 @@ impl ClientTls {
     /// # Errors
     /// Fails if a file is unreadable or unsuitable, or if the key is not the certificate's.
     pub fn from_files(authority: &Path, identity: Option<Identity<'_>>) -> Result<Self, TlsError> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_protocol_versions(&[&TLS13])
             .map_err(|error| unusable(authority, &error))?
             .with_root_certificates(roots(authority, &Tls::read_certificates(authority)?)?);

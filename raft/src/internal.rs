@@ -2,6 +2,8 @@
 
 pub use crate::json_ids::{EXACT_MAX, add_twins};
 pub use crate::transport::hello::PassingHello;
+#[cfg(feature = "tls")]
+pub use crate::transport::tls::crypto_provider;
 
 /// The deterministic simulator.
 #[cfg(feature = "sim")]

@@ -1,6 +1,6 @@
 //! The example in the README. Run it with `--init` the first time.
 
-#![expect(clippy::print_stdout, reason = "an example")]
+#![allow(clippy::print_stdout, reason = "an example, which is also built as test code")]
 
 use hardlog::{Log, Options};
 

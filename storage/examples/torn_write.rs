@@ -13,7 +13,7 @@
 //! refuses to vote until that is acknowledged. A file that is cut within what it was created
 //! with (the header, the checkpoint and any batches that an open copied) fails to open with `Corrupt`.
 
-#![expect(clippy::print_stdout, reason = "an example shows what it does")]
+#![allow(clippy::print_stdout, reason = "an example, which is also built as test code")]
 
 use std::{fs, path::Path};
 

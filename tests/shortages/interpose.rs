@@ -53,7 +53,6 @@ const fn open_errors(flags: c_int) -> &'static [i32] {
 }
 
 interpose! {
-    open(name: Name, flags: c_int, mode: c_uint) -> c_int => open_errors(flags);
     open64(name: Name, flags: c_int, mode: c_uint) -> c_int => open_errors(flags);
     openat64(dir: c_int, name: Name, flags: c_int, mode: c_uint) -> c_int => open_errors(flags);
     mkdir(name: Name, mode: c_uint) -> c_int => SPACE;

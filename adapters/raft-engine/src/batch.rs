@@ -36,11 +36,11 @@ pub enum Command {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogBatch {
     /// This and `ends` need no allocation for a few entries and a put.
-    pub(crate) items: SmallVec<[Item; 2]>,
+    pub(crate) items: SmallVec<Item, 2>,
     /// The encoded entries of all items.
     pub(crate) payloads: Vec<u8>,
     /// The offset in `payloads` at which each entry ends.
-    pub(crate) ends: SmallVec<[usize; 4]>,
+    pub(crate) ends: SmallVec<usize, 4>,
     /// Copies of all keys and values. To free the caller's vectors at once is cheaper than to free
     /// them together later, because the allocator then reuses them for the next put.
     pub(crate) values: Vec<u8>,

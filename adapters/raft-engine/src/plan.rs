@@ -33,7 +33,7 @@ const RECORDS_LEN_MAX: usize = 256;
 const HIDDEN_LEN_MAX: usize = 4096;
 
 /// The changed keys of a region. The usual number of them needs no allocation.
-type RecordList<'a> = SmallVec<[Record<'a>; 8]>;
+type RecordList<'a> = SmallVec<Record<'a>, 8>;
 
 /// One way to write a batch.
 #[derive(Clone, Copy)]
@@ -62,7 +62,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) is_synced: bool,
     /// The buffer in which a head is encoded, and the one that all finished heads share.
     head: Vec<u8>,
-    heads: SmallVec<[u8; 64]>,
+    heads: SmallVec<u8, 64>,
     pub(crate) started: Instant,
 }
 
@@ -179,7 +179,7 @@ impl<'a> Planner<'a> {
             return false;
         }
         let start = self.heads.len();
-        self.heads.extend_from_slice(&view.head);
+        self.heads.extend_from_slice_copy(&view.head);
         let head = &mut self.heads[start..];
         let mut has_changed = false;
         for change in changes {
@@ -284,7 +284,7 @@ impl<'a> Planner<'a> {
             return None;
         }
         let start = self.heads.len();
-        self.heads.extend_from_slice(new);
+        self.heads.extend_from_slice_copy(new);
         Some(start..self.heads.len())
     }
 }

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// An encoded head. The usual one is part of its region, which saves each write a cache miss.
-pub(crate) type Head = SmallVec<[u8; 64]>;
+pub(crate) type Head = SmallVec<u8, 64>;
 
 /// A region and its group. It may be absent, which is the state before its first write and after
 /// `Command::Clean`.

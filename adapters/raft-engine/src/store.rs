@@ -34,7 +34,7 @@ pub(crate) const UNUSED_GROUPS_MAX: usize = 1024;
 const GROUPS_PER_BATCH_MAX: usize = 10_000;
 
 /// A list with an element for each region or item of a batch. A small batch needs no allocation.
-pub(crate) type ShortList<T> = SmallVec<[T; 8]>;
+pub(crate) type ShortList<T> = SmallVec<T, 8>;
 
 pub(crate) type Table = HashMap<u64, Arc<Region>, foldhash::fast::RandomState>;
 

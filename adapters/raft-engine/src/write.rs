@@ -203,7 +203,7 @@ const fn is_append(item: &Item) -> bool {
 
 fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> Written {
     // Keeping the plans for the next batch would save only 2% of a write's instructions.
-    let mut plans = SmallVec::<[_; 1]>::with_capacity(parts.len());
+    let mut plans = SmallVec::<_, 1>::with_capacity(parts.len());
     plans.resize_with(parts.len(), RegionPlan::default);
     for (at, plan) in plans.iter_mut().enumerate() {
         if let Some(later) = parts.get(at + PREFETCH_DISTANCE) {

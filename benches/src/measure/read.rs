@@ -146,9 +146,9 @@ impl Reader<'_> {
         const ENTRIES_PER_SAMPLE: usize = 1 << 11;
         let nanos = median(scans(self.plan, self.store, self.fill)?);
         let mut sums = Samples::default();
-        for chunk in fs::read(self.segment)?.chunks_exact(ENTRIES_PER_SAMPLE * PAYLOAD) {
+        for chunk in fs::read(self.segment)?.as_chunks::<{ ENTRIES_PER_SAMPLE * PAYLOAD }>().0 {
             sums.time(|| {
-                for payload in chunk.chunks_exact(PAYLOAD) {
+                for payload in chunk.as_chunks::<PAYLOAD>().0 {
                     std::hint::black_box(crc32fast::hash(payload));
                 }
             });

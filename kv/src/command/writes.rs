@@ -29,8 +29,8 @@ fn op(name: &str, arguments: Vec<Bytes>) -> Result<Op, Reply> {
     match name {
         "DEL" => return Ok(Op::Del { keys: arguments }),
         "MSET" => {
-            let pair = |pair: &[Bytes]| Some((pair.first()?.clone(), pair.last()?.clone()));
-            let pairs = arguments.chunks_exact(2).filter_map(pair).collect();
+            let (pairs, _) = arguments.as_chunks();
+            let pairs = pairs.iter().map(|[key, value]| (key.clone(), value.clone())).collect();
             return Ok(Op::MSet { pairs });
         }
         _ => {}

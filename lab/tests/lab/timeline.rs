@@ -337,7 +337,7 @@ fn a_malicious_trace_cannot_run_scripts() {
     // Even an injected script cannot run, because the page's policy allows only one script hash.
     browser.eval("(() => { const s = document.createElement('script'); s.textContent = 'window.owned = 1'; document.body.append(s); })()");
     assert_eq!(browser.eval("typeof window.owned"), "undefined");
-    let blocked: Vec<_> = browser.errors.drain(..).collect();
+    let blocked = std::mem::take(&mut browser.errors);
     assert!(blocked.iter().all(|error| error.contains("Content Security Policy")), "{blocked:#?}");
     assert!(!blocked.is_empty(), "the browser must report the blocked script");
 }

@@ -10,7 +10,9 @@ use std::{
 };
 
 use hardlog_raft::{Bytes, Command, EntryId, FrozenSnapshot, StateMachine};
-use redb::{Database, Durability, ReadTransaction, TableDefinition};
+use redb::{
+    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
+};
 
 /// One row: the counter, and the index and term of the last applied entry.
 const STATE: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("state");
@@ -40,7 +42,7 @@ impl Counter {
 
     fn store(&mut self, count: u64, id: EntryId, durability: Durability) -> io::Result<()> {
         let mut transaction = self.database.begin_write().map_err(io::Error::other)?;
-        transaction.set_durability(durability);
+        transaction.set_durability(durability).map_err(io::Error::other)?;
         let mut table = transaction.open_table(STATE).map_err(io::Error::other)?;
         table.insert((), (count, id.index, id.term)).map_err(io::Error::other)?;
         drop(table);

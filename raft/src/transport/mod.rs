@@ -40,7 +40,7 @@ mod senders;
 #[cfg(test)]
 pub(crate) mod tests;
 #[cfg(feature = "tls")]
-mod tls;
+pub(crate) mod tls;
 mod validate;
 mod wire;
 

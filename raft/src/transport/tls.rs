@@ -27,7 +27,7 @@ use rustls::{
     CertificateError as Why, ClientConfig, ClientConnection, Error as RustlsError, RootCertStore,
     ServerConfig, ServerConnection, StreamOwned,
     client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
-    crypto::ring,
+    crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem},
     server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::TLS13,
@@ -35,6 +35,16 @@ use rustls::{
 
 use super::{Security, Socket, Wire, frame::invalid_data};
 use crate::message::NodeId;
+
+/// Returns the cryptography of every TLS connection.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum algorithms, but builds with any C compiler"
+)]
+#[must_use]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
+}
 
 /// [`Tls::check`] warns if the certificate expires within this time.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
@@ -65,7 +75,7 @@ impl Credentials {
         let parsed = ParsedCertificate::try_from(first)?;
         verify_server_name(&parsed, name)?;
         self.verifier.verify_client_cert(first, others, at)?;
-        let algorithms = ring::default_provider().signature_verification_algorithms.all;
+        let algorithms = crypto_provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, others, at, algorithms)
     }
 
@@ -166,7 +176,7 @@ impl Tls {
             roots.add(certificate.clone()).map_err(|e| unusable(&names.authority, &e))?;
         }
         let roots = Arc::new(roots);
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()

@@ -112,7 +112,7 @@ impl<P> Reread<P> {
 impl Retries {
     /// Counts a pause before a retry. Returns false if the limit has been reached.
     fn take_pause(&self) -> bool {
-        self.pauses_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+        self.pauses_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     /// Records that `error` is returned to the caller.

@@ -1,18 +1,18 @@
 //! The device's contents, as a FUSE file system whose root is a regular file.
 
 use std::{
-    ffi::c_int,
+    io::{self, ErrorKind},
     ops::Range,
     path::Path,
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use fuser::{
-    BackgroundSession, FileAttr, FileType, Filesystem, KernelConfig, MountOption, ReplyAttr,
-    ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite, Request,
-    consts::{FOPEN_DIRECT_IO, FUSE_ASYNC_DIO},
+    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty,
+    ReplyOpen, ReplyWrite, Request, SessionACL, WriteFlags,
 };
-use libc::{EIO, ENOSYS};
 
 /// The requests that may be in progress at once, if they overlap.
 const QUEUE_DEPTH: u16 = 128;
@@ -44,36 +44,43 @@ pub type Session = BackgroundSession;
 
 /// Mounts a device of `len` bytes on the existing file `path`.
 pub fn serve(device: impl Device, len: usize, path: &Path) -> Result<Session, String> {
-    fuser::spawn_mount2(Image { device, len }, path, &[MountOption::AllowOther]).map_err(|e| {
+    let mut config = Config::default();
+    config.acl = SessionACL::All;
+    fuser::spawn_mount(Image { device: Mutex::new(device), len }, path, &config).map_err(|e| {
         format!("cannot mount {}: {e}; run as root, on Linux with FUSE", path.display())
     })
 }
 
 struct Image<D> {
-    device: D,
+    device: Mutex<D>,
     len: usize,
 }
 
 impl<D> Image<D> {
+    fn device(&self) -> MutexGuard<'_, D> {
+        self.device.lock().expect("a panic ends the only thread that serves requests")
+    }
+
     /// Returns the part of a request that lies within the image.
-    fn clamp(&self, offset: i64, len: usize) -> Range<usize> {
+    fn clamp(&self, offset: u64, len: usize) -> Range<usize> {
         let start = usize::try_from(offset).unwrap_or(self.len).min(self.len);
         start..self.len.min(start + len)
     }
 }
 
 impl<D: Device> Filesystem for Image<D> {
-    fn init(&mut self, _: &Request<'_>, config: &mut KernelConfig) -> Result<(), c_int> {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         if !D::OVERLAPS_REQUESTS {
-            return config.set_max_write(SERIAL_WRITE_LEN_MAX).map(drop).map_err(|_| ENOSYS);
+            config.set_max_write(SERIAL_WRITE_LEN_MAX).map_err(|_| ErrorKind::Unsupported)?;
+            return Ok(());
         }
         // Otherwise the loop device would wait for each request before it sends the next one.
-        config.add_capabilities(FUSE_ASYNC_DIO).map_err(|_| ENOSYS)?;
-        config.set_max_background(QUEUE_DEPTH).map_err(|_| ENOSYS)?;
+        config.add_capabilities(InitFlags::FUSE_ASYNC_DIO).map_err(|_| ErrorKind::Unsupported)?;
+        config.set_max_background(QUEUE_DEPTH).map_err(|_| ErrorKind::Unsupported)?;
         Ok(())
     }
 
-    fn getattr(&mut self, _: &Request<'_>, ino: u64, _: Option<u64>, reply: ReplyAttr) {
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let size = self.len as u64;
         let attributes = FileAttr {
             ino,
@@ -95,49 +102,51 @@ impl<D: Device> Filesystem for Image<D> {
         reply.attr(&Duration::from_secs(3600), &attributes);
     }
 
-    fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
-        reply.opened(0, FOPEN_DIRECT_IO);
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
     }
 
     fn read(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
         len: u32,
-        _: i32,
-        _: Option<u64>,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let arrival = Instant::now();
-        match self.device.read(self.clamp(offset, len as usize)) {
-            Some(data) => self.device.complete(len, arrival, move || reply.data(&data)),
-            None => reply.error(EIO),
+        let mut device = self.device();
+        match device.read(self.clamp(offset, len as usize)) {
+            Some(data) => device.complete(len, arrival, move || reply.data(&data)),
+            None => reply.error(Errno::EIO),
         }
     }
 
     fn write(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
         data: &[u8],
-        _: u32,
-        _: i32,
-        _: Option<u64>,
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let arrival = Instant::now();
+        let mut device = self.device();
         let range = self.clamp(offset, data.len());
-        self.device.write(range.start, &data[..range.len()]);
+        device.write(range.start, &data[..range.len()]);
         let len = u32::try_from(range.len()).expect("a request has a 32-bit length");
-        self.device.complete(len, arrival, move || reply.written(len));
+        device.complete(len, arrival, move || reply.written(len));
     }
 
-    fn fsync(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
-        self.device.flush();
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.device().flush();
         reply.ok();
     }
 }

@@ -128,7 +128,7 @@ impl Payloads {
 
     /// Takes the copies of batches from `segment`, a file of the log under test.
     pub fn copy_batches_from(&mut self, segment: &[u8]) {
-        self.segment = Some(segment.into()).filter(|_| !segment.is_empty());
+        self.segment = (!segment.is_empty()).then(|| segment.into());
     }
 
     /// A payload of at most `len_max` bytes. Some are empty, and a third are short.

@@ -87,7 +87,6 @@ fn parse() -> std::result::Result<Args, String> {
     Ok(args)
 }
 
-#[expect(clippy::print_stdout, reason = "the report is the program's output")]
 fn main() -> ExitCode {
     let args = match parse() {
         Ok(args) => args,

@@ -238,7 +238,7 @@ impl DiskVerdict {
                 mount.kind
             ));
         }
-        let election = Some(election).filter(|_| word != "unfit");
+        let election = (word != "unfit").then_some(election);
         Self { word, style, message, election }
     }
 }

@@ -91,7 +91,7 @@ fn import_accepts_other_encodings_and_line_endings() {
         ("a mark and CRLF", format!("\u{feff}{crlf}").into()),
         ("blank lines", printed.replace('\n', " \n\n").into()),
         ("UTF-16, little-endian", wide(u16::to_le_bytes)),
-        ("UTF-16, big-endian", wide(u16::to_be_bytes)),
+        ("UTF-16, big-endian", wide(|unit| unit.swap_bytes().to_le_bytes())),
         ("UTF-16 and one more byte", [wide(u16::to_le_bytes), b"\n".to_vec()].concat()),
         ("a mark on every line", printed.replace('\n', "\n\u{feff}").into()),
         ("CRLF converted twice", printed.replace('\n', "\r\r\n").into()),

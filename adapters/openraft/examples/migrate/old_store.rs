@@ -9,7 +9,9 @@ use openraft09::{
     Snapshot, SnapshotMeta, StorageError, StorageIOError, StoredMembership, Vote,
     storage::RaftStorage,
 };
-use redb::{Database, ReadTransaction, TableDefinition, WriteTransaction};
+use redb::{
+    Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 openraft09::declare_raft_types!(pub(crate) Types: D = u64, R = u64);
@@ -70,8 +72,9 @@ impl RaftLogReader<Types> for OldStore {
         &mut self,
         range: R,
     ) -> Result<Vec<Entry<Types>>> {
+        let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         self.read(|transaction| {
-            let rows = transaction.open_table(LOG)?.range(range)?;
+            let rows = transaction.open_table(LOG)?.range_owned(bounds)?;
             rows.map(|row| Ok(serde_json::from_slice(&row?.1.value())?)).collect()
         })
     }

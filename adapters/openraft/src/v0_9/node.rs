@@ -73,6 +73,7 @@ impl<C: Config> Inner<C> {
     }
 }
 
+#[expect(clippy::result_large_err, reason = "openraft's error type")]
 impl<C: Config, K: Codecs<C>> Node<C, K> {
     /// Starts a node, as `Raft::new` does. `machine` may be any state machine.
     ///

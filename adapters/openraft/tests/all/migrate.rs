@@ -15,7 +15,7 @@ use openraft::{
     storage::{IOFlushed, LogState, RaftLogStorage, RaftLogStorageExt},
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
-use redb::{Database, TableDefinition};
+use redb::{Database, ReadableDatabase, TableDefinition};
 
 use crate::{
     app::{Advanced as C, Config09},
@@ -63,7 +63,14 @@ impl RaftLogReader<C> for RedbLog {
             let count = (0..*end).filter(|index| range.contains(index)).count();
             assert!(count <= 2, "a read of {count} large entries could exhaust the memory");
         }
-        let rows = self.db.begin_read().unwrap().open_table(LOG).unwrap().range(range).unwrap();
+        let rows = self
+            .db
+            .begin_read()
+            .unwrap()
+            .open_table(LOG)
+            .unwrap()
+            .range_owned((range.start_bound().cloned(), range.end_bound().cloned()))
+            .unwrap();
         rows.map(|row| Ok(serde_json::from_slice(&row.unwrap().1.value())?)).collect()
     }
 

@@ -4,6 +4,7 @@
 //! application calls its own version `openraft`, and this package must give one of the two another
 //! name.
 
+#[expect(clippy::result_large_err, reason = "openraft's error type")]
 mod v0_9 {
     use openraft09 as openraft;
 

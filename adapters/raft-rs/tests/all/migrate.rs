@@ -12,7 +12,7 @@ use hardlog_raft_rs::{
     },
 };
 use protobuf::Message;
-use redb::{Database, ReadOnlyTable, ReadableTable, TableDefinition};
+use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::fixtures::{all_entries, decode, hard_state, logger, snapshot, voters, with_data};
 

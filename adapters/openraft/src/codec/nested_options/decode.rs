@@ -168,7 +168,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Restoring<'_, D> {
         self.inner.is_human_readable()
     }
 
-    forward_with_visitor!(
+    forward_with_visitor! {
         deserialize_i8(), deserialize_i16(), deserialize_i32(), deserialize_i64(),
         deserialize_u8(), deserialize_u16(), deserialize_u32(), deserialize_u64(),
         deserialize_i128(), deserialize_u128(), deserialize_f32(), deserialize_f64(),
@@ -179,7 +179,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Restoring<'_, D> {
         deserialize_tuple(len: usize), deserialize_tuple_struct(name: Name, len: usize),
         deserialize_struct(name: Name, fields: Names),
         deserialize_enum(name: Name, variants: Names),
-    );
+    }
 }
 
 /// Implements the methods of a visitor for values without parts.
@@ -213,19 +213,19 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Restoring<'_, V> {
         self.inner.visit_bytes(value)
     }
 
-    forward_scalars!(
+    forward_scalars! {
         visit_i8(value: i8), visit_i16(value: i16), visit_i32(value: i32), visit_i64(value: i64),
         visit_u8(value: u8), visit_u16(value: u16), visit_u32(value: u32), visit_u64(value: u64),
         visit_i128(value: i128), visit_u128(value: u128),
         visit_f32(value: f32), visit_f64(value: f64), visit_bool(value: bool),
         visit_str(value: &str), visit_unit(),
-    );
-    forward_compounds!(
+    }
+    forward_compounds! {
         visit_newtype_struct(Deserializer),
         visit_seq(SeqAccess),
         visit_map(MapAccess),
         visit_enum(EnumAccess),
-    );
+    }
 }
 
 impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Restoring<'_, S> {

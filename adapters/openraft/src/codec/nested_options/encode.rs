@@ -151,7 +151,7 @@ impl<'a, S: Serializer> Serializer for Marked<'a, S> {
         self.inner.is_human_readable()
     }
 
-    forward_scalars!(
+    forward_scalars! {
         serialize_i8(value: i8), serialize_i16(value: i16), serialize_i32(value: i32),
         serialize_u8(value: u8), serialize_u16(value: u16), serialize_u32(value: u32),
         serialize_i64(value: i64), serialize_i128(value: i128),
@@ -161,8 +161,8 @@ impl<'a, S: Serializer> Serializer for Marked<'a, S> {
         serialize_str(value: &str),
         serialize_unit_struct(name: Name),
         serialize_unit_variant(name: Name, index: u32, variant: Name),
-    );
-    forward_compounds!(
+    }
+    forward_compounds! {
         serialize_seq(len: Option<usize>) -> SerializeSeq,
         serialize_map(len: Option<usize>) -> SerializeMap,
         serialize_tuple(len: usize) -> SerializeTuple,
@@ -172,7 +172,7 @@ impl<'a, S: Serializer> Serializer for Marked<'a, S> {
             -> SerializeTupleVariant,
         serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize)
             -> SerializeStructVariant,
-    );
+    }
 }
 
 /// Implements one of serde's traits for values with parts.

@@ -49,7 +49,7 @@ impl Cluster {
             self.cut_power_of(count).await;
         }
         // openraft 0.9 stalls by itself if a node campaigns before a retiring leader is back.
-        let start_seed = Some(self.rng.next_u64()).filter(|_| !is_retiring);
+        let start_seed = (!is_retiring).then_some(self.rng.next_u64());
         let running = self.servers().iter().map(|server| server.id).collect();
         let separated = self.network().separated.clone();
         let storages = self.storages.iter().map(|(id, it)| (*id, it.copy())).collect();

@@ -134,7 +134,7 @@ impl Net {
                 }
                 let shared = Arc::clone(&shared);
                 // Ignore errors, because nodes expect connections to fail.
-                thread::spawn(move || shared.forward(stream).map_or((), |()| ()));
+                thread::spawn(move || shared.forward(stream).unwrap_or(()));
             }
         });
         Ok(address)
