@@ -22,7 +22,7 @@ use hardlog::{
 };
 use hardlog_effort::{
     budget,
-    files::{copy_dir, with_extension},
+    files::{copy_dir, edit, newest, with_extension},
 };
 
 const ACK: &str = env!("CARGO_BIN_EXE_ack");
@@ -247,14 +247,7 @@ fn damage_to_durable_data_is_reported_as_corruption() {
 fn a_damaged_snapshot_is_reported_as_corruption() {
     let harness = Harness::new("snapshot");
     harness.run(150, 1);
-    let found =
-        fs::read_dir(harness.dir.join("snapshots")).unwrap().map(|entry| entry.unwrap().path());
-    let newest = found.filter(|path| path.extension().is_some_and(|e| e == "snap")).max();
-    let path = newest.expect("the steps take snapshots");
-    let mut bytes = fs::read(&path).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 0x10;
-    fs::write(&path, bytes).unwrap();
+    edit(&newest(&harness.dir.join("snapshots"), "snap"), |bytes| bytes[bytes.len() / 2] ^= 0x10);
     let (code, printed) = harness.check();
     assert_eq!(code, 10, "{printed}");
     assert!(printed.contains("the snapshot is damaged"), "{printed}");

@@ -23,6 +23,7 @@ use hardlog::{
     error::Damage,
     fs::{Dir, DiskFs, Fs, sim::SimFs},
 };
+use hardlog_effort::files::{list, name};
 
 const READER_LINES: usize = 240;
 
@@ -33,12 +34,8 @@ fn fixtures(kind: &str) -> PathBuf {
 
 /// Lists the fixtures of a kind by name. There must be at least `count`.
 fn list_fixtures(kind: &str, count: usize) -> Vec<(String, PathBuf)> {
-    let mut found: Vec<(String, PathBuf)> = fs::read_dir(fixtures(kind))
-        .unwrap()
-        .map(|entry| entry.unwrap())
-        .map(|entry| (entry.file_name().into_string().unwrap(), entry.path()))
-        .collect();
-    found.sort();
+    let paths = list(&fixtures(kind)).into_iter();
+    let found: Vec<_> = paths.map(|path| (name(&path).to_owned(), path)).collect();
     assert!(found.len() >= count, "fixtures are missing: {found:?}");
     found
 }

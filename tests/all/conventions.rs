@@ -5,7 +5,9 @@
 mod discards;
 mod layers;
 
-use std::{fs, path::Path};
+use std::{fs, path::PathBuf};
+
+use hardlog_effort::files::name;
 
 /// A source file, with its path relative to the repository root.
 struct Source {
@@ -71,26 +73,14 @@ fn assert_none(violations: Vec<String>) {
 /// All Rust files of the repository.
 fn sources() -> Vec<Source> {
     let root = hardlog_tests::repository();
-    let mut found = Vec::new();
-    walk(&root, &root, &mut found);
+    let read = |path: PathBuf| {
+        let text = fs::read_to_string(root.join(&path)).unwrap();
+        Source { path: path.to_string_lossy().into_owned(), text }
+    };
+    let paths = hardlog_tests::repository_paths().into_iter();
+    let found: Vec<_> = paths.filter(|path| name(path).ends_with(".rs")).map(read).collect();
     assert!(found.len() > 20, "only {} files under {}", found.len(), root.display());
     found
-}
-
-fn walk(root: &Path, dir: &Path, found: &mut Vec<Source>) {
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        if name.starts_with('.') || name == "target" {
-            continue;
-        }
-        if path.is_dir() {
-            walk(root, &path, found);
-        } else if name.ends_with(".rs") {
-            let relative = path.strip_prefix(root).unwrap().to_string_lossy().into_owned();
-            found.push(Source { path: relative, text: fs::read_to_string(&path).unwrap() });
-        }
-    }
 }
 
 impl Source {

@@ -6,12 +6,12 @@
 use std::{
     fs,
     panic::{AssertUnwindSafe, catch_unwind},
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use hardlog::{fs::sim::Rng, internal::fuzzing};
-use hardlog_effort::budget;
+use hardlog_effort::{budget, files::list};
 
 const SEED: u64 = 0xF022_5EED;
 const FUZZ_TIME: Duration = Duration::from_secs(2);
@@ -78,12 +78,8 @@ fn fuzz(target: &str, entry: fn(&[u8]), runs_min: u64) {
 
 fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
     let dir = hardlog_tests::repository().join("tests/fuzz/corpus").join(target);
-    let mut found: Vec<(String, Vec<u8>)> = fs::read_dir(dir)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .map(|path| (path.display().to_string(), fs::read(path).unwrap()))
-        .collect();
-    found.sort();
+    let read = |path: &PathBuf| (path.display().to_string(), fs::read(path).unwrap());
+    let found: Vec<_> = list(&dir).iter().map(read).collect();
     assert!(!found.is_empty(), "no corpus for {target}");
     found
 }

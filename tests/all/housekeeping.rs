@@ -22,7 +22,7 @@ use std::{
 };
 
 use hardlog::{Entry, EntryId, Error, HardState, Log, Options};
-use hardlog_effort::files::copy_dir;
+use hardlog_effort::files::{self, copy_dir};
 
 /// The log's index range. Earlier entries were trimmed.
 const FIRST: u64 = 31;
@@ -104,7 +104,7 @@ impl LogDir {
     }
 
     fn names(&self) -> Vec<String> {
-        names_of(&self.at(""))
+        files::names(&self.at(""))
     }
 
     fn segment(&self, nth: usize) -> PathBuf {
@@ -116,16 +116,9 @@ impl LogDir {
     }
 }
 
-fn names_of(dir: &Path) -> Vec<String> {
-    let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
-    let mut names: Vec<String> = names.map(|name| name.into_string().unwrap()).collect();
-    names.sort();
-    names
-}
-
 /// Names of the segments, oldest first.
 fn segments_of(dir: &Path) -> Vec<String> {
-    let mut names = names_of(dir);
+    let mut names = files::names(dir);
     names.retain(|name| name.len() == 24 && name.ends_with(".wal"));
     names
 }
@@ -354,7 +347,7 @@ fn create_fails_if_the_directory_has_compressed_segments() {
     let temp_dir = tempfile::tempdir().unwrap();
     let dir = temp_dir.path().join("log");
     Log::create(&dir, options()).unwrap().close().unwrap();
-    for name in names_of(&dir).iter().filter(|name| name.contains('.')) {
+    for name in files::names(&dir).iter().filter(|name| name.contains('.')) {
         compress(&dir.join(name));
     }
     match Log::create(&dir, options()) {

@@ -66,7 +66,7 @@ fn the_library_page_lists_every_metric_of_the_engine() {
 #[test]
 fn every_link_leads_to_a_file_and_a_heading_that_exist() {
     let root = hardlog_tests::repository();
-    let pages = pages(&root);
+    let pages = pages();
     let broken: Vec<String> =
         pages.iter().flat_map(|page| broken(page, &text(&root, page), &root)).collect();
     assert!(broken.is_empty(), "\n{}\n", broken.join("\n"));
@@ -78,8 +78,7 @@ fn the_index_lists_every_page() {
     let index = Path::new("docs/README.md");
     let listed: BTreeSet<PathBuf> =
         links(&text(&root, index)).iter().map(|link| target(index, link).0).collect();
-    let missing: Vec<PathBuf> =
-        pages(&root).into_iter().filter(|page| !listed.contains(page)).collect();
+    let missing: Vec<PathBuf> = pages().into_iter().filter(|page| !listed.contains(page)).collect();
     assert_eq!(missing, [index], "pages that docs/README.md does not link to");
 }
 
@@ -91,7 +90,7 @@ fn the_code_map_names_files_that_exist() {
     let named = prose(&map).flat_map(|line| line.split('`').skip(1).step_by(2));
     let named: Vec<&str> =
         named.filter(|name| name.ends_with(".rs") || name.ends_with('/')).collect();
-    let there = paths(&root);
+    let there = hardlog_tests::repository_paths();
     let gone: Vec<_> =
         named.iter().filter(|name| !there.iter().any(|path| path.ends_with(name))).collect();
     assert!(gone.is_empty(), "{pages:?} name missing files: {gone:?}");
@@ -110,38 +109,11 @@ fn a_broken_link_is_detected() {
 }
 
 /// All Markdown pages, relative to the repository root.
-fn pages(root: &Path) -> Vec<PathBuf> {
-    let mut pages = paths(root);
+fn pages() -> Vec<PathBuf> {
+    let mut pages = hardlog_tests::repository_paths();
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     assert!(pages.iter().any(|page| page.starts_with("docs")), "the manual was not found");
     pages
-}
-
-/// All files and directories except hidden ones and build output, relative to the repository root.
-fn paths(root: &Path) -> Vec<PathBuf> {
-    let (mut found, mut dirs) = (Vec::new(), vec![root.to_owned()]);
-    while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(dir).expect("the directory should be readable") {
-            let path = entry.expect("the directory entry should be readable").path();
-            let name = path
-                .file_name()
-                .expect("the path should have a file name")
-                .to_string_lossy()
-                .into_owned();
-            if name.starts_with('.') || ["target", "node_modules"].contains(&&*name) {
-                continue;
-            }
-            found.push(
-                path.strip_prefix(root)
-                    .expect("the path should be inside the repository")
-                    .to_owned(),
-            );
-            if path.is_dir() {
-                dirs.push(path);
-            }
-        }
-    }
-    found
 }
 
 fn text(root: &Path, page: &Path) -> String {

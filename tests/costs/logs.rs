@@ -7,6 +7,7 @@ use std::{
 };
 
 use hardlog::{Class, Entry, GroupBatch, Groups, HardState, Options};
+use hardlog_effort::files::list;
 use hardlog_tests::mode::noise;
 
 /// The groups that share a batch.
@@ -133,9 +134,8 @@ impl Shape {
 
 /// Returns the segments and index files, oldest first.
 pub(crate) fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut all: Vec<_> = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()).collect();
+    let mut all = list(dir);
     all.retain(|path| path.extension().is_some_and(|it| it == "wal" || it == "idx"));
-    all.sort();
     all
 }
 

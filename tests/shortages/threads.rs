@@ -7,7 +7,6 @@
 use std::{
     collections::BTreeMap,
     ffi::{c_int, c_void},
-    fs,
     io::{self, Read, Write},
     net::TcpListener,
     ops::ControlFlow,
@@ -22,6 +21,7 @@ use hardlog::{
     fs::DiskFs,
     internal::{self, DumpOptions, DumpRow as Row, layout::segment_name, slots::NUMBERS_SLOT},
 };
+use hardlog_effort::files::flip;
 use hardlog_raft::{
     Bytes, Command, FrozenSnapshot, Handle, Node, NodeConfig, StateMachine, types::RepairConfig,
 };
@@ -125,10 +125,7 @@ fn corrupt_batch_header(dir: &Path) {
     })
     .unwrap();
     let (segment, offset) = places[places.len() - 3];
-    let path = dir.join(segment_name(segment));
-    let mut bytes = fs::read(&path).unwrap();
-    bytes[usize::try_from(offset).unwrap() + 17] ^= 1;
-    fs::write(path, bytes).unwrap();
+    flip(&dir.join(segment_name(segment)), offset + 17);
 }
 
 /// Makes the node in `dir` recall a higher rollback counter than node 1 has ever sent.

@@ -43,6 +43,8 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use hardlog_effort::files::{name, walk};
+
 /// The result of a check. An error describes a violated guarantee.
 pub type Check<T = ()> = Result<T, String>;
 
@@ -60,6 +62,18 @@ pub(crate) fn catch_panic<T>(check: impl FnOnce() -> Check<T>) -> Check<T> {
         let text = text.or(panic.downcast_ref::<&str>().copied());
         Err(format!("panicked: {}", text.unwrap_or_default()))
     })
+}
+
+/// The paths in the [`repository`], relative to it, except hidden ones and build output.
+#[must_use]
+pub fn repository_paths() -> Vec<PathBuf> {
+    let is_source = |path: &Path| {
+        let name = name(path);
+        !name.starts_with('.') && !["target", "node_modules"].contains(&name)
+    };
+    let root = repository();
+    let relative = |path: &PathBuf| path.strip_prefix(&root).expect("it is below").to_owned();
+    walk(&root, is_source).iter().map(relative).collect()
 }
 
 /// Ignores poisoning, because the search reports the panic that caused it.

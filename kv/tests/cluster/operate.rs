@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog_effort::files::copy_dir;
+use hardlog_effort::files::{copy_dir, walk};
 use hardlog_kv::{
     client::{Client, Connection},
     local::{LocalCluster, NodeOptions},
@@ -215,14 +215,8 @@ fn an_unknown_or_missing_setting_prevents_startup() {
 
 /// Returns the total size of the files under a directory.
 fn size(dir: &std::path::Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
-    let each = entries.filter_map(Result::ok).map(|entry| match entry.metadata() {
-        Ok(data) if data.is_dir() => size(&entry.path()),
-        Ok(data) => data.len(),
-        // The file was deleted concurrently.
-        Err(_) => 0,
-    });
-    each.sum()
+    let found = walk(dir, |_| true).into_iter().filter_map(|path| path.metadata().ok());
+    found.filter(|data| data.is_file()).map(|data| data.len()).sum()
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! Real processes that all restart with `maybe_lost`, as after a power cut of the whole cluster.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use hardlog::{
     Entry, Log, Options,
     fs::DiskFs,
     inspect::{VerifyOptions, verify},
 };
+use hardlog_effort::files::{edit, newest, offset_of};
 use hardlog_kv::{client::Connection, resp::Reply};
 
 use crate::{
@@ -19,13 +20,10 @@ fn tear(dir: &Path) {
     const PAYLOAD: &[u8] = b"the write that was torn";
     let mut log = Log::open(dir, Options::new().segment_size(4 << 20)).unwrap().0;
     log.append(&[Entry::new(log.next_log_index(), log.hard_state().term, PAYLOAD)]).unwrap();
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let newest = paths.filter(|path| path.extension().is_some_and(|e| e == "wal")).max().unwrap();
+    let newest = newest(dir, "wal");
     drop(log);
-    let mut bytes = fs::read(&newest).unwrap();
-    let at = bytes.windows(PAYLOAD.len()).position(|window| window == PAYLOAD).unwrap();
-    bytes[at..].fill(0);
-    fs::write(newest, bytes).unwrap();
+    let at = usize::try_from(offset_of(&newest, PAYLOAD).unwrap()).unwrap();
+    edit(&newest, |bytes| bytes[at..].fill(0));
     let report = verify(&DiskFs::new(dir), VerifyOptions::new(), &mut |_| {}).unwrap();
     assert!(report.summary.maybe_lost.is_some(), "{report}");
 }

@@ -2,6 +2,7 @@
 
 use std::{fs, process::Command};
 
+use hardlog_effort::files::{flip, offset_of, with_extension};
 use hardlog_kv::{client::Client, resp::Reply};
 
 use crate::harness::TestCluster;
@@ -42,12 +43,8 @@ fn a_log_with_a_corrupt_entry_is_not_rescued() {
     cluster.settle();
     cluster.nodes.stop_all().unwrap();
     let dir = cluster.nodes.node_dir(1);
-    for file in fs::read_dir(&dir).unwrap().map(|file| file.unwrap().path()) {
-        let Ok(mut bytes) = fs::read(&file) else { continue };
-        if let Some(at) = bytes.windows(13).position(|window| window == b"to be damaged") {
-            bytes[at] ^= 1;
-            fs::write(&file, bytes).unwrap();
-        }
+    for segment in with_extension(&dir, "wal") {
+        offset_of(&segment, b"to be damaged").inspect(|at| flip(&segment, *at));
     }
     let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-kv"));
     let ended = program.args(["rescue", "--yes", "--dir"]).arg(&dir).output().unwrap();

@@ -207,7 +207,7 @@ impl LogRepair {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, ops::ControlFlow};
+    use std::ops::ControlFlow;
 
     use bytes::Bytes;
     use hardlog::{
@@ -217,6 +217,7 @@ mod tests {
         repair::Examined,
         snapshot::SnapshotOffer,
     };
+    use hardlog_effort::files::flip;
 
     use super::*;
     use crate::message::SnapshotChunk;
@@ -243,9 +244,7 @@ mod tests {
         })
         .unwrap();
         let file = path.join("00000000000000000001.wal");
-        let mut bytes = fs::read(&file).unwrap();
-        headers.iter().for_each(|header| bytes[usize::try_from(header + 17).unwrap()] ^= 1);
-        fs::write(file, bytes).unwrap();
+        headers.iter().for_each(|header| flip(&file, header + 17));
         match Log::examine(&path, options).unwrap() {
             Examined::Patient(damaged) => *damaged,
             opened => panic!("{opened:?}"),

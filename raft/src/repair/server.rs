@@ -212,6 +212,7 @@ mod tests {
     use std::io::Write;
 
     use hardlog::{Log, Options, SnapshotMark};
+    use hardlog_effort::files::{edit, newest};
 
     use super::*;
 
@@ -332,12 +333,7 @@ mod tests {
         let older = write(&log, 1);
         let marked = write(&log, 2);
         log.mark_snapshot(marked).unwrap();
-        let files = std::fs::read_dir(path.join("snapshots")).unwrap();
-        let file = files.map(|file| file.unwrap().path()).max().unwrap();
-        let mut bytes = std::fs::read(&file).unwrap();
-        let middle = bytes.len() / 2;
-        bytes[middle] ^= 1;
-        std::fs::write(file, bytes).unwrap();
+        edit(&newest(&path.join("snapshots"), "snap"), |bytes| bytes[bytes.len() / 2] ^= 1);
 
         let mut server = RepairServer::new(log.reader(), log.snapshots(), 150, 4096);
         let mut served = |min_index, id, offset| match server

@@ -10,6 +10,8 @@ use std::{
     path::Path,
 };
 
+use hardlog_effort::files::{edit, offset_of, with_extension};
+
 use super::*;
 use crate::{
     Batch, Groups, Log, OnDamage, Options, batch::BatchHeader, log::Ticket, options::ReadMode,
@@ -44,14 +46,9 @@ fn payload(index: Index) -> Vec<u8> {
 /// Flips a bit in the payload `payload(index)`, in the segment file that contains it.
 fn corrupt(dir: &Path, index: Index) {
     let wanted = payload(index);
-    let find = |file: std::io::Result<std::fs::DirEntry>| {
-        let path =
-            Some(file.ok()?.path()).filter(|path| path.extension() == Some("wal".as_ref()))?;
-        let content = std::fs::read(&path).ok()?;
-        Some((content.windows(wanted.len()).position(|window| window == wanted)?, path))
-    };
-    let (at, path) = std::fs::read_dir(dir.join("log")).unwrap().find_map(find).unwrap();
-    write_byte(&path, at, wanted[0] ^ 1);
+    let mut segments = with_extension(&dir.join("log"), "wal").into_iter();
+    let (at, path) = segments.find_map(|path| Some((offset_of(&path, &wanted)?, path))).unwrap();
+    write_byte(&path, usize::try_from(at).unwrap(), wanted[0] ^ 1);
 }
 
 /// Replaces one byte of a file.
@@ -128,12 +125,8 @@ fn damage_index(dir: &Path, how: &str) {
     match how {
         "deleted" => std::fs::remove_file(&path).unwrap(),
         "empty" => std::fs::write(&path, []).unwrap(),
-        _ => {
-            let mut content = std::fs::read(&path).unwrap();
-            // The offset of the first row. Using it would misdirect the read.
-            content[112 + 8] ^= 0x40;
-            std::fs::write(&path, content).unwrap();
-        }
+        // The offset of the first row. Using it would misdirect the read.
+        _ => edit(&path, |content| content[112 + 8] ^= 0x40),
     }
 }
 

@@ -15,10 +15,11 @@ use hardlog::{
         sim::{Model, Rng, SimFs},
     },
 };
+use hardlog_effort::files;
 
 use super::{
-    KEPT, LogDir, NEXT, append, assert_complete, copy_dir, moved_and_linked, names_of, options,
-    payload, snapshot,
+    KEPT, LogDir, NEXT, append, assert_complete, copy_dir, moved_and_linked, options, payload,
+    snapshot,
 };
 
 type Change = fn(&LogDir);
@@ -126,7 +127,7 @@ fn an_open_log_survives_the_deletion_of_its_preallocated_segment() {
         // Retry, because the log may rename a file after it was listed.
         ("its contents", |p| {
             let remove = |name: &String| fs::remove_file(p.at("tmp").join(name)).is_ok();
-            while !names_of(&p.at("tmp")).iter().all(remove) {}
+            while !files::names(&p.at("tmp")).iter().all(remove) {}
         }),
     ];
     for (what, change) in removed {
@@ -134,7 +135,7 @@ fn an_open_log_survives_the_deletion_of_its_preallocated_segment() {
         let (mut log, _) = Log::open(place.at(""), options().background(true)).unwrap();
         append(&mut log, 25);
         let (began, made) = (Instant::now(), |name: &String| name.starts_with("spare"));
-        while !names_of(&place.at("tmp")).iter().any(made) {
+        while !files::names(&place.at("tmp")).iter().any(made) {
             assert!(began.elapsed() < Duration::from_secs(60), "nothing was preallocated");
             sleep(Duration::from_millis(20));
         }

@@ -3,6 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use hardlog::{Class, Log};
+use hardlog_effort::files::{list, name, with_extension};
 use serde_json::Value;
 
 use crate::{code, directories as logs, text, tool};
@@ -35,16 +36,10 @@ fn a_bundle_contains_the_reports_and_the_log_files() {
     assert_eq!(text(&read("hex/2@0x78b8.txt")), text(&tool(home, "hex n1 2@0x78b8").stdout));
     assert_eq!(text(&read("stats.json")), text(&tool(home, "stats n1 --json").stdout));
     for dir in ["", "snapshots"] {
-        for entry in fs::read_dir(home.join("n1").join(dir)).expect("list the directory") {
-            let path = entry.expect("read the directory entry").path();
-            let name = path
-                .file_name()
-                .expect("the path has a file name")
-                .to_str()
-                .expect("convert to UTF-8")
-                .to_owned();
+        for path in list(&home.join("n1").join(dir)) {
+            let name = name(&path);
             if path.is_file() && name != "LOCK" {
-                let golden = read(&Path::new("log").join(dir).join(&name).display().to_string());
+                let golden = read(&Path::new("log").join(dir).join(name).display().to_string());
                 assert!(golden == fs::read(&path).expect("read the file"), "{name}");
             }
         }
@@ -53,16 +48,8 @@ fn a_bundle_contains_the_reports_and_the_log_files() {
     // Damaged files take priority under a small size limit.
     assert_eq!(code(&tool(home, "bundle n1 --redact=false -o small.tar --files-max 70000")), 3);
     unpacked(home, "small.tar", "small");
-    let golden = fs::read_dir(home.join("small/bundle-n1/log")).expect("list the directory");
-    let golden = golden.map(|entry| {
-        entry
-            .expect("read the directory entry")
-            .file_name()
-            .into_string()
-            .expect("convert to UTF-8")
-    });
-    let segments: Vec<String> = golden.filter(|name| name.ends_with(".wal")).collect();
-    assert_eq!(segments, ["00000000000000000002.wal"]);
+    let segments = with_extension(&home.join("small/bundle-n1/log"), "wal");
+    assert_eq!(segments, [home.join("small/bundle-n1/log/00000000000000000002.wal")]);
     let printed =
         fs::read_to_string(home.join("small/bundle-n1/bundle.json")).expect("read the file");
     assert!(printed.contains("would exceed --files-max"), "{printed}");
@@ -75,7 +62,7 @@ fn a_bundle_that_is_unpacked_beside_the_log_does_not_change_it() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     logs::write_to(&logs::bad_payload(), &home.join("n1"));
-    let count = || fs::read_dir(home.join("n1")).expect("list the directory").count();
+    let count = || list(&home.join("n1")).len();
     let before = count();
     let printed = text(&tool(home, "bundle n1").stdout);
     assert!(printed.contains("tar xf n1.bundle.tar"), "{printed}");
@@ -139,10 +126,8 @@ fn a_bundle_never_contains_the_stale_part_of_a_recycled_file() {
     (0..4).for_each(|_| write_segment(&mut log, "current", 1));
     log.close().expect("close the log");
     let has = |bytes: &[u8], what: &str| String::from_utf8_lossy(bytes).contains(what);
-    let files = fs::read_dir(home.join("n1")).expect("list the directory").flatten();
-    let mut recycled: Vec<_> = files.map(|file| file.path()).collect();
+    let mut recycled = list(&home.join("n1"));
     recycled.retain(|path| fs::read(path).is_ok_and(|bytes| has(&bytes, STALE)));
-    recycled.sort();
     assert_eq!(recycled.len(), 2, "{recycled:?}");
 
     let bundle = |name: &str| {

@@ -6,6 +6,7 @@ use hardlog::{
     Groups, Options,
     fs::{Dir, sim::SimFs},
 };
+use hardlog_effort::files::{list, newest};
 
 use crate::{
     code, codes, directories as logs,
@@ -142,9 +143,7 @@ fn a_snapshot_is_exported_after_all_segments_are_lost() {
     let kind = Kind::Encrypted('a');
     for (name, disk) in [("one", single(kind)), ("many", many(kind, [7, 8]))] {
         logs::write_to(&disk, &home.join(name));
-        for file in fs::read_dir(home.join(name)).expect("list the directory").flatten() {
-            drop(fs::remove_file(file.path()));
-        }
+        list(&home.join(name)).into_iter().for_each(|path| drop(fs::remove_file(path)));
     }
     let file =
         format!("many/snapshots/0000000002-{}", hardlog::internal::layout::snapshot_name(20, 1));
@@ -240,10 +239,7 @@ pub(crate) fn record_lost_votes(home: &std::path::Path) {
     group.append_commands(1, [PAYLOAD]).expect("append an entry");
     drop(group);
     groups.close().expect("close cleanly");
-    let files = fs::read_dir(home.join("n1")).expect("list the directory");
-    let paths = files.map(|file| file.expect("list the directory").path());
-    let newest = paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).max();
-    cut_in_payload(&newest.expect("a segment exists"));
+    cut_in_payload(&newest(&home.join("n1"), "wal"));
     let (groups, report) = Groups::open(home.join("n1"), options()).expect("open the log");
     assert!(report.vote_maybe_lost() && report.group_count == Some(1), "{report}");
     groups.close().expect("close cleanly");

@@ -6,6 +6,7 @@ use std::{
 };
 
 use hardlog::{Entry, Error, Log, OnDamage, Options};
+use hardlog_effort::files::{copy_dir, list, names};
 
 use crate::{code, text, tool};
 
@@ -14,32 +15,15 @@ pub(crate) const KEY: &str = "the second key of the fixtures..";
 
 /// Returns the name and the log directory of each fixture.
 pub(crate) fn all() -> Vec<(String, PathBuf)> {
-    let list = |dir: &Path| {
-        let entries = fs::read_dir(dir).expect("list the directory");
-        let paths = entries.map(|entry| entry.expect("read the directory entry").path());
-        paths.filter(|path| path.is_dir()).collect::<Vec<_>>()
-    };
+    let dirs = |dir: &Path| list(dir).into_iter().filter(|path| path.is_dir());
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures");
     let mut all = Vec::new();
-    for fixture in list(&root).iter().flat_map(|family| list(family)) {
+    for fixture in dirs(&root).flat_map(|family| dirs(&family)) {
         let name = fixture.strip_prefix(&root).expect("it is below the root").to_string_lossy();
         all.push((name.replace(['/', '\\'], "-"), fixture.join("data")));
     }
     all.sort();
     all
-}
-
-pub(crate) fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("create the directory");
-    for entry in fs::read_dir(from).expect("list the directory") {
-        let entry = entry.expect("read the directory entry");
-        let to = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy(&entry.path(), &to);
-        } else {
-            fs::copy(entry.path(), &to).expect("copy the file");
-        }
-    }
 }
 
 /// Formats the index range and the entries as in `expected.txt`.
@@ -65,13 +49,11 @@ fn logs_from_another_system_open_with_the_same_entries_and_accept_appends() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1");
     let options = || Options::new().segment_size(32 << 10).on_damage(OnDamage::Faulty);
     let mut checked = 0;
-    for fixture in fs::read_dir(fixtures).expect("list the directory") {
-        let fixture = fixture.expect("read the directory entry");
-        let name = fixture.file_name().into_string().expect("convert to UTF-8");
-        let expected =
-            fs::read_to_string(fixture.path().join("expected.txt")).expect("read the file");
+    for name in names(&fixtures) {
+        let fixture = fixtures.join(&name);
+        let expected = fs::read_to_string(fixture.join("expected.txt")).expect("read the file");
         let dir = home.path().join(&name);
-        copy(&fixture.path().join("data"), &dir);
+        copy_dir(&fixture.join("data"), &dir);
         let mut log = match Log::open(&dir, options()) {
             Ok((log, _)) => log,
             Err(Error::Corrupt(_)) if expected.starts_with("corrupt") => continue,

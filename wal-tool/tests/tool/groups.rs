@@ -9,6 +9,7 @@ use std::{
 };
 
 use hardlog::{Entry, Groups, Options};
+use hardlog_effort::files::newest;
 use serde_json::Value;
 
 use crate::{code, directories as logs, text, tool};
@@ -336,10 +337,7 @@ fn a_repair_names_the_groups_whose_metadata_may_be_lost_and_those_that_remain() 
         let home = home.path();
         write_with_slot(&home.join("n1"), &[1, 2]);
         write_with_slot(&home.join("n2"), replica_keys);
-        let files = fs::read_dir(home.join("n1")).expect("list the directory");
-        let paths = files.map(|file| file.expect("read the directory").path());
-        let segment = paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).max();
-        let segment = segment.expect("there is a segment");
+        let segment = newest(&home.join("n1"), "wal");
         let mut bytes = fs::read(&segment).expect("read the file");
         let slots = bytes.windows(11).enumerate().filter(|(_, it)| it == b"new members");
         let offsets: Vec<_> = slots.map(|(offset, _)| offset).collect();

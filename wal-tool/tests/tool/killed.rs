@@ -10,7 +10,7 @@ use std::{
 };
 
 use hardlog::{Log, internal::layout::segment_name};
-use hardlog_effort::files::tree;
+use hardlog_effort::files::{names, tree};
 
 use crate::{code, directories as logs, drills, installed, keys::succeed, text, tool};
 
@@ -124,11 +124,8 @@ fn a_signal_that_is_handled_leaves_the_destination_as_protected_as_a_kill() {
 fn interrupt_move(home: &Path, count: usize) {
     fs::create_dir(home.join("new")).expect("create the directory");
     succeed(home, "restore kept staged");
-    let files = fs::read_dir(home.join("staged")).expect("list the directory");
-    let mut names: Vec<String> =
-        files.map(|it| it.expect("read the directory").file_name().display().to_string()).collect();
+    let mut names = names(&home.join("staged"));
     names.retain(|name| name != "LOCK");
-    names.sort();
     fs::write(home.join("new/.partial.lock"), names.join("\n")).expect("write the claim");
     for name in names.iter().rev().take(count) {
         fs::rename(home.join("staged").join(name), home.join("new").join(name)).expect("move it");

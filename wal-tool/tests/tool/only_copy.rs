@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use hardlog::{
     Class, DataLoss, EntryId, Error, Groups, Log, error::GroupError, internal::layout::segment_name,
 };
-use hardlog_effort::files::tree;
+use hardlog_effort::files::{list, tree};
 
 use crate::{
     code, codes,
@@ -233,9 +233,7 @@ fn the_last_resort_for_a_group_first_saves_what_is_left_of_it() {
     log.trim_prefix(11).expect("trim the log");
     drop(log);
     groups.close().expect("close cleanly");
-    for file in fs::read_dir(dir.join("snapshots")).expect("list the snapshots") {
-        fs::remove_file(file.expect("list the snapshot").path()).expect("delete it");
-    }
+    list(&dir.join("snapshots")).iter().for_each(|it| fs::remove_file(it).expect("delete it"));
 
     let plan = text(&tool(home.path(), "repair n1 --group 7").stdout);
     let plan = plan.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -262,9 +260,7 @@ fn a_lost_default_log_does_not_cost_the_groups_beside_it() {
         log.trim_prefix(11).expect("trim the log");
         drop(log);
         groups.close().expect("close cleanly");
-        for file in fs::read_dir(dir.join("snapshots")).expect("list the snapshots") {
-            fs::remove_file(file.expect("list the snapshot").path()).expect("delete it");
-        }
+        list(&dir.join("snapshots")).iter().for_each(|it| fs::remove_file(it).expect("delete it"));
 
         let plan = text(&tool(home.path(), "repair n1").stdout);
         assert_eq!(plan.contains("keep the directory"), has_group, "{plan}");
@@ -296,7 +292,7 @@ fn the_plan_names_a_snapshot_that_an_acknowledgement_quarantines() {
 
         let plan = succeed(home.path(), "acknowledge-loss n1");
         apply(home.path(), "acknowledge-loss n1");
-        let is_moved = fs::read_dir(dir.join("snapshots")).expect("list them").count() == 0;
+        let is_moved = list(&dir.join("snapshots")).is_empty();
         assert_eq!(is_moved, term == 0, "{key:?}");
         assert_eq!(plan.contains("move the snapshot of entry 3"), is_moved, "{plan}");
     }

@@ -1,6 +1,7 @@
 //! Logs of the openraft adapter, which stores its vote and commit index in metadata slots.
 
 use hardlog::{Class, Log, Options};
+use hardlog_effort::files::{flip, offset_of};
 use serde_json::Value;
 
 use crate::{text, tool};
@@ -41,10 +42,7 @@ fn differing_logs(committed: Option<&[u8]>) -> tempfile::TempDir {
         log.close().expect("close cleanly");
     }
     let path = home.path().join("n1").join(hardlog::internal::layout::segment_name(1));
-    let mut bytes = std::fs::read(&path).expect("read the segment");
-    let at = bytes.windows(6).position(|it| it == b"second").expect("find the payload");
-    bytes[at] ^= 1;
-    std::fs::write(path, bytes).expect("write the segment");
+    flip(&path, offset_of(&path, b"second").expect("find the payload"));
     home
 }
 

@@ -3,21 +3,9 @@
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
-use crate::{code, directories as logs, drills, text, tool};
+use hardlog_effort::files::{copy_dir, flip, list, walk};
 
-/// Lists all paths under `dir`, recursively.
-fn names(dir: &Path) -> Vec<String> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).expect("list the directory") {
-        let path = entry.expect("read the directory entry").path();
-        if path.is_dir() && !path.is_symlink() {
-            found.extend(names(&path));
-        }
-        found.push(path.display().to_string());
-    }
-    found.sort();
-    found
-}
+use crate::{code, directories as logs, drills, text, tool};
 
 #[test]
 fn output_is_never_created_inside_a_log() {
@@ -35,7 +23,7 @@ fn output_is_never_created_inside_a_log() {
     let snapshot = tool(home, "snapshot export n1").stdout;
     fs::write(home.join("snapshot.ndjson"), snapshot).expect("write the file");
 
-    let before = names(home);
+    let before = walk(home, |_| true);
     let cases = [
         ("", "backup n1 n1/backup"),
         ("", "backup n1 n1/snapshots/backup"),
@@ -61,7 +49,7 @@ fn output_is_never_created_inside_a_log() {
         let printed = text(&output.stderr);
         assert_eq!(code(&output), 6, "{command}: {output:?}");
         assert!(printed.contains("is inside the log"), "{command}: {printed}");
-        assert_eq!(names(home), before, "{command}");
+        assert_eq!(walk(home, |_| true), before, "{command}");
     }
     for (from, command) in [("n1", "backup . ../beside"), ("", "backup n1 n1/../another")] {
         assert_eq!(code(&tool(&home.join(from), command)), 0, "{command}");
@@ -103,14 +91,11 @@ fn a_log_with_snapshots_on_another_disk_can_be_copied_and_repaired() {
     let home = home.path();
     logs::write_to(&logs::healthy(), &home.join("n1"));
     logs::write_to(&logs::healthy(), &home.join("peer"));
-    let plain = names(&home.join("n1/snapshots"));
+    let plain = walk(&home.join("n1/snapshots"), |_| true);
     let name = Path::new(&plain[0]).file_name().expect("the path has a file name").to_owned();
     for place in ["snapshots", "quarantine"] {
         let (from, to) = (home.join("n1").join(place), memory.path().join(place));
-        fs::create_dir(&to).expect("create the directory");
-        for entry in fs::read_dir(&from).expect("list the directory").flatten() {
-            fs::copy(entry.path(), to.join(entry.file_name())).expect("copy the file");
-        }
+        copy_dir(&from, &to);
         fs::remove_dir_all(&from).expect("remove the directory");
         symlink(to, from).expect("create the symlink");
     }
@@ -125,9 +110,7 @@ fn a_log_with_snapshots_on_another_disk_can_be_copied_and_repaired() {
     fs::write(home.join("snapshot.ndjson"), snapshot).expect("write the file");
     let file = memory.path().join("snapshots").join(name);
     let corrupt = || {
-        let mut bytes = fs::read(&file).expect("read the file");
-        bytes[5000] ^= 1;
-        fs::write(&file, bytes).expect("write the file");
+        flip(&file, 5000);
         assert_eq!(code(&tool(home, "snapshot verify n1")), 3);
     };
     corrupt();
@@ -140,10 +123,7 @@ fn a_log_with_snapshots_on_another_disk_can_be_copied_and_repaired() {
     let command = format!("repair n1 --from-replica peer --apply --plan-digest {digest}");
     let output = tool(home, &command);
     assert_eq!(code(&output), 0, "{output:?}");
-    assert_eq!(
-        fs::read_dir(memory.path().join("quarantine")).expect("list the directory").count(),
-        2
-    );
+    assert_eq!(list(&memory.path().join("quarantine")).len(), 2);
     assert!(tool(home, "export n1").stdout == export);
 }
 

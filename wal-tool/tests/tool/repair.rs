@@ -8,6 +8,7 @@ use hardlog::{
     Entry, Error, Groups, HardState, Log, Options,
     fs::{Dir, sim::SimFs},
 };
+use hardlog_effort::files::{list, name, names};
 
 use crate::{code, directories as logs, text, tool};
 
@@ -22,11 +23,10 @@ fn set_up(disk: &SimFs) -> tempfile::TempDir {
 fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
     for sub in ["", "snapshots", "quarantine"] {
-        for entry in fs::read_dir(dir.join(sub)).expect("list the directory") {
-            let entry = entry.expect("read the directory entry");
-            let name = format!("{sub}/{}", entry.file_name().to_string_lossy());
-            if entry.metadata().expect("read the file metadata").is_file() && name != "/LOCK" {
-                all.push((name, fs::read(entry.path()).expect("read the file")));
+        for path in list(&dir.join(sub)) {
+            let name = format!("{sub}/{}", name(&path));
+            if path.is_file() && !path.is_symlink() && name != "/LOCK" {
+                all.push((name, fs::read(path).expect("read the file")));
             }
         }
     }
@@ -76,10 +76,7 @@ fn a_repair_needs_the_exact_digest_and_loss_and_keeps_a_backup() {
     let twice = tool(home.path(), &command);
     assert_eq!(code(&twice), 6, "the old digest must no longer match: {twice:?}");
     // The backup contains the original log, with hard links to its sealed segments.
-    let backup = fs::read_dir(home.path())
-        .expect("list the directory")
-        .map(|e| e.expect("read the directory entry").path());
-    let backup = backup.into_iter().find(|p| p.to_string_lossy().contains("n1.backup-"));
+    let backup = list(home.path()).into_iter().find(|path| name(path).contains("n1.backup-"));
     let backup = backup.expect("back up the log");
     assert_eq!(file_contents(&backup), before);
     let golden =
@@ -136,12 +133,7 @@ fn recover_copies_a_healthy_log_without_changing_the_source() {
         serde_json::from_str(&text(&output.stdout)).expect("parse the JSON");
     assert_eq!((code(&output), &object["exit"]), (3, &serde_json::json!(3)), "{object}");
     assert_eq!(code(&tool(home.path(), "verify rest")), 0);
-    assert!(
-        fs::read_dir(home.path().join("rest/quarantine"))
-            .expect("list the directory")
-            .next()
-            .is_some()
-    );
+    assert!(!list(&home.path().join("rest/quarantine")).is_empty());
 }
 
 #[test]
@@ -242,12 +234,6 @@ fn the_backup_of_a_repair_is_never_inside_the_log() {
     assert_eq!(file_contents(&dir), before);
     let done = tool(&dir, &command);
     assert_eq!(code(&done), 0, "{done:?}");
-    let names = |dir: &Path| -> Vec<String> {
-        let found = fs::read_dir(dir)
-            .expect("list the directory")
-            .map(|entry| entry.expect("read the directory entry"));
-        found.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
-    };
     assert!(names(&dir).iter().all(|name| !name.contains("backup")), "{:?}", names(&dir));
     let siblings = names(home.path());
     assert!(siblings.iter().any(|name| name.starts_with("n1.backup-")), "{siblings:?}");

@@ -9,6 +9,7 @@ use std::{
     sync::{LazyLock, Mutex, OnceLock},
 };
 
+use hardlog_effort::files::list;
 use serde_json::{Deserializer, Value, json};
 
 use crate::{TOOL, code, directories as logs, run, text};
@@ -105,9 +106,8 @@ fn golden() -> Vec<Value> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let mut all = Vec::new();
     for dir in ["samples", "codes"] {
-        for entry in fs::read_dir(tests.join(dir)).expect("list the directory") {
-            let session = fs::read_to_string(entry.expect("read the directory entry").path())
-                .expect("read the file");
+        for path in list(&tests.join(dir)) {
+            let session = fs::read_to_string(path).expect("read the file");
             for part in session.split("$ wal-tool ") {
                 let (first, rest) = part.split_once('\n').unwrap_or_default();
                 if !first.contains('|') && (first.contains("json") || first.starts_with("export")) {

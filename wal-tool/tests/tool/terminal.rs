@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog_effort::files::tree;
+use hardlog_effort::files::{list, names, tree};
 use rustix::{
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
     termios::{Winsize, tcsetwinsize},
@@ -193,11 +193,7 @@ fn ctrl_c_at_the_prompt_changes_nothing() {
     let (code, screen) = terminal.end();
     assert_eq!(code, 130, "{screen}");
     assert_eq!(file_contents(&home.path().join("n1")), before);
-    assert_eq!(
-        fs::read_dir(home.path()).expect("list the directory").count(),
-        1,
-        "a backup was started"
-    );
+    assert_eq!(list(home.path()).len(), 1, "a backup was started");
 }
 
 /// A second Ctrl-C aborts the repair, and running it again completes it.
@@ -239,7 +235,7 @@ fn ctrl_c_never_leaves_a_plan_partly_applied() {
         // On a busy machine, every delay may end before the repair has begun. The last rounds
         // therefore wait for its first step, which creates the backup next to the log.
         let start = Instant::now();
-        while at >= 12 && fs::read_dir(home.path()).expect("list the directory").count() == 1 {
+        while at >= 12 && list(home.path()).len() == 1 {
             assert!(start.elapsed() < LONG, "no backup was started: {}", terminal.screen());
             thread::sleep(Duration::from_millis(1));
         }
@@ -253,14 +249,8 @@ fn ctrl_c_never_leaves_a_plan_partly_applied() {
         } else {
             // Exit code 1 is allowed, because the log records that entries may be lost.
             assert!(verified <= 1 && [0, 1, 130].contains(&code), "{at}: {code}: {screen}");
-            assert!(
-                dir.join("quarantine").read_dir().expect("list the directory").count() > 4,
-                "{at}"
-            );
-            let left = fs::read_dir(dir.join("tmp")).expect("list the directory").flatten();
-            let is_pool_file =
-                |name: &std::ffi::OsString| name.to_string_lossy().starts_with("spare-");
-            assert!(left.map(|file| file.file_name()).all(|name| is_pool_file(&name)), "{at}");
+            assert!(list(&dir.join("quarantine")).len() > 4, "{at}");
+            assert!(names(&dir.join("tmp")).iter().all(|name| name.starts_with("spare-")), "{at}");
             done += 1;
         }
     }

@@ -3,6 +3,8 @@
 
 use std::{fs, path::Path};
 
+use hardlog_effort::files::{copy_dir, flip, list, name};
+
 use crate::{code, directories as logs, drills, fixtures, keys::succeed, text, tool};
 
 fn write_to(home: &Path, name: &str, disk: &hardlog::fs::sim::SimFs) {
@@ -17,7 +19,7 @@ fn export_and_import_round_trip() {
     write_to(home, "n1", &logs::cluster()[0]);
     for fixture in ["all-kinds", "reset", "trimmed", "trimmed-past-the-end", "empty"] {
         let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1").join(fixture);
-        fixtures::copy(&data.join("data"), &home.join(fixture));
+        copy_dir(&data.join("data"), &home.join(fixture));
     }
     let all = ["healthy", "n1", "all-kinds", "reset", "trimmed", "trimmed-past-the-end", "empty"];
     for name in all {
@@ -129,31 +131,18 @@ fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
     let output = tool(home, "restore kept back --json");
     assert_eq!(code(&output), 0, "{output:?}");
     let names = |dir: &str| {
-        let mut names: Vec<_> = fs::read_dir(home.join(dir))
-            .expect("list the directory")
-            .map(|entry| entry.expect("read the directory entry").path())
-            .filter(|path| path.is_file() && !path.ends_with("LOCK"))
-            .map(|path| {
-                (
-                    path.file_name().expect("the path has a file name").to_owned(),
-                    fs::read(&path).expect("read the file"),
-                )
-            })
-            .collect();
-        names.sort();
-        names
+        let files = list(&home.join(dir)).into_iter();
+        let files = files.filter(|path| path.is_file() && !path.ends_with("LOCK"));
+        let read = |path: &Path| (name(path).to_owned(), fs::read(path).expect("read the file"));
+        files.map(|path| read(&path)).collect::<Vec<_>>()
     };
     assert_eq!(names("back"), names("healthy"));
     assert_eq!(names("back/snapshots"), names("healthy/snapshots"));
     drills::assert_is_restored_from(home, "back", "healthy");
 
-    let victim = fs::read_dir(home.join("kept/log"))
-        .expect("list the directory")
-        .map(|e| e.expect("read the directory entry").path());
-    let victim = victim.filter(|path| path.is_file()).max().expect("the directory has a file");
-    let mut bytes = fs::read(&victim).expect("read the file");
-    bytes[9000] ^= 1;
-    fs::write(&victim, bytes).expect("write the file");
+    let victim = list(&home.join("kept/log")).into_iter().rfind(|path| path.is_file());
+    let victim = victim.expect("the directory has a file");
+    flip(&victim, 9000);
     let output = tool(home, "restore kept other");
     assert_eq!(code(&output), 3, "{output:?}");
     assert!(!home.join("other").exists() && !home.join("other.partial").exists());
@@ -171,7 +160,7 @@ fn bench_disk_reports_a_verdict_and_leaves_no_files() {
         assert!(stdout.contains("\"p99_us\":") && stdout.contains("\"verdict\":"), "{stdout}");
     }
     assert!(text(&tool(home, "bench-disk . --seconds 0.1").stdout).contains("RESULT"));
-    assert_eq!(fs::read_dir(home).expect("list the directory").count(), 1);
+    assert_eq!(list(home).len(), 1);
     assert_eq!(code(&tool(home, "verify healthy")), 0);
     assert_eq!(code(&tool(home, "bench-disk nowhere")), 4);
     assert_eq!(code(&tool(home, "bench-disk . --seconds NaN")), 2);
@@ -239,7 +228,7 @@ fn every_successful_export_of_a_fixture_is_imported() {
     for (name, data) in fixtures::all() {
         let home = tempfile::tempdir().expect("create a temporary directory");
         let home = home.path();
-        fixtures::copy(&data, &home.join("n1"));
+        copy_dir(&data, &home.join("n1"));
         fs::write(home.join("key"), fixtures::KEY).expect("write the key");
         if code(&tool(home, "export n1 --all-groups --key-file key --plaintext -o rows")) == 0 {
             let output = tool(home, "import n2 rows --segment-size 32768");

@@ -71,8 +71,7 @@ impl PowerCut {
 /// Truncates the newest segment of a closed log in the middle of a page, as an interrupted copy
 /// does.
 pub(crate) fn truncate_newest_segment(dir: &Path) {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let newest = paths.filter(|path| path.extension().is_some_and(|e| e == "wal")).max().unwrap();
+    let newest = hardlog_effort::files::newest(dir, "wal");
     let len = fs::read(&newest).unwrap().iter().rposition(|byte| *byte != 0).unwrap() / 2;
     let file = fs::OpenOptions::new().write(true).open(newest).unwrap();
     file.set_len(len as u64 | 1).unwrap();

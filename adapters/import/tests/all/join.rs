@@ -7,7 +7,7 @@ use hardlog::{
     fs::{DiskFs, Fs},
     repair::{self, ApplyOptions, RepairOptions},
 };
-use hardlog_effort::files::with_extension;
+use hardlog_effort::files::{flip, offset_of, with_extension};
 use hardlog_import::{Error, join_logs};
 
 /// A log that was trimmed, with a snapshot and slots of both classes.
@@ -80,8 +80,7 @@ fn an_empty_source_and_invalid_logs_are_refused() {
     assert!(refused().contains("group 4: "), "{}", refused());
     fs::remove_dir(from.join("4")).unwrap();
     // The error names the corrupt source log, not its deleted temporary copy.
-    let files = fs::read_dir(from.join("3")).unwrap().map(|entry| entry.unwrap().path());
-    let segments = files.filter(|path| path.extension().is_some_and(|e| e == "wal"));
+    let segments = with_extension(&from.join("3"), "wal").into_iter();
     segments.for_each(|path| fs::write(path, [0; 16384]).unwrap());
     let stderr = refused();
     assert!(
@@ -171,10 +170,7 @@ fn a_corrupt_snapshot_is_reported_with_its_path_in_the_source() {
     let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
     written(&from, 3);
     let snapshot = with_extension(&from.join("3/snapshots"), "snap").remove(0);
-    let mut bytes = fs::read(&snapshot).unwrap();
-    let at = bytes.windows(8).position(|window| window == b"state of").unwrap();
-    bytes[at] ^= 1;
-    fs::write(&snapshot, bytes).unwrap();
+    flip(&snapshot, offset_of(&snapshot, b"state of").unwrap());
     let error = join_logs(&from, &to).unwrap_err().to_string();
     assert!(error.contains(snapshot.to_str().unwrap()) && !error.contains("partial"), "{error}");
 }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use hardlog::{MasterKey, inspect};
+use hardlog_effort::files::{flip, offset_of};
 use hardlog_import::{ImportOptions, revert, revert_stepwise};
 use hardlog_raft_engine::{Engine, convert};
 
@@ -185,11 +186,7 @@ fn a_damaged_running_or_missing_log_is_refused_and_keeps_its_originals() {
     drop(running);
     for id in inspect::list_files(&hardlog::fs::DiskFs::new(&dir)).unwrap().segments.keys() {
         let path = dir.join(hardlog::internal::layout::segment_name(*id));
-        let mut bytes = fs::read(&path).unwrap();
-        if let Some(at) = bytes.windows(40).position(|it| it == [77; 40]) {
-            bytes[at] ^= 1;
-            fs::write(path, bytes).unwrap();
-        }
+        offset_of(&path, &[77; 40]).inspect(|at| flip(&path, *at));
     }
     assert!(refusal(&dir, home).contains("Corruption"));
     let full =

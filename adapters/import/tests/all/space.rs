@@ -3,6 +3,7 @@
 use std::{fs, ops::Range, path::Path};
 
 use hardlog::fs::sim::Rng;
+use hardlog_effort::files::flip;
 use hardlog_raft_engine::{Config, Engine, convert};
 use serde_json::{Value, json};
 
@@ -132,10 +133,7 @@ fn a_check_reads_every_entry_and_changes_nothing() {
     let home = temp_dir();
     let home = home.path();
     ["sound", "damaged", "converted"].iter().for_each(|name| write_source(&home.join(name), 1));
-    let file = home.join("damaged/0000000000000001.raftlog");
-    let mut bytes = fs::read(&file).unwrap();
-    bytes[1000] ^= 1;
-    fs::write(file, bytes).unwrap();
+    flip(&home.join("damaged/0000000000000001.raftlog"), 1000);
     assert_eq!(run_program(home, "--in-place converted --no-spill-dir").0, 0);
     let state = || (files(&home.join("sound")), fs::read_dir(home.join("sound")).unwrap().count());
     let before = state();

@@ -17,6 +17,7 @@ use hardlog::{
         layout::{segment_name, snapshot_name},
     },
 };
+use hardlog_effort::files::flip;
 use hardlog_kv::{client::Connection, resp::Reply};
 
 use super::{Workers, equal_states, option};
@@ -35,12 +36,6 @@ enum Kind {
 }
 
 const KINDS: [Kind; 4] = [Kind::Payload, Kind::Head, Kind::Snapshot, Kind::Segment];
-
-fn flip(file: &Path, at: u64) {
-    let mut bytes = fs::read(file).unwrap();
-    bytes[usize::try_from(at).unwrap()] ^= 0x10;
-    fs::write(file, bytes).unwrap();
-}
 
 /// Damages a stopped node's log and describes the damage. `third` selects a third of the log, so
 /// that different nodes lose different data.

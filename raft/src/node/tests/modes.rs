@@ -14,6 +14,7 @@ use hardlog::{
     inspect,
     internal::{self, DumpOptions, DumpRow as Row, layout::segment_name},
 };
+use hardlog_effort::files::{flip, walk};
 
 use super::{
     cluster::{Cluster, Journal, propose_later, until},
@@ -75,14 +76,8 @@ fn await_health(cluster: &Cluster) {
 
 /// The contents of all files below `dir`, except those that a running node deletes meanwhile.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for path in fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path()) {
-        match fs::read(&path) {
-            Ok(bytes) => drop(found.insert(path, bytes)),
-            Err(_) => found.extend(files(&path)),
-        }
-    }
-    found
+    let paths = walk(dir, |_| true).into_iter();
+    paths.filter_map(|path| fs::read(&path).ok().map(|bytes| (path, bytes))).collect()
 }
 
 fn has_canary(dir: &Path) -> bool {
@@ -113,9 +108,7 @@ fn stored_entries(dir: &Path) -> BTreeMap<Index, (PathBuf, u64)> {
 /// Flips a bit in the stored bytes of an entry.
 fn corrupt_entry(dir: &Path, index: Index) {
     let (file, offset) = stored_entries(dir).remove(&index).unwrap();
-    let mut bytes = fs::read(&file).unwrap();
-    bytes[usize::try_from(offset).unwrap()] ^= 1;
-    fs::write(file, bytes).unwrap();
+    flip(&file, offset);
 }
 
 #[test]

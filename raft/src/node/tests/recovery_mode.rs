@@ -1,6 +1,6 @@
 //! Recovery mode must end whenever the peers can help, and must keep what the node knew before.
 
-use std::{fs, net::TcpListener};
+use std::net::TcpListener;
 
 use hardlog::{
     Entry, Log,
@@ -8,6 +8,7 @@ use hardlog::{
     inspect::{self, VerifyOptions},
     internal::slots::CONFIGURATION_SLOTS,
 };
+use hardlog_effort::files::{flip, offset_of};
 
 use super::{
     cluster::{Cluster, SEGMENT, until},
@@ -105,10 +106,7 @@ fn a_founder_finds_its_peers_although_its_newest_state_is_corrupt() {
     let mut log = open(&cluster, 1);
     append_uncommitted(&mut log, 1);
     log.close().unwrap();
-    let newest = segments(&cluster.dir(1)).pop().unwrap();
-    let mut bytes = fs::read(&newest).unwrap();
-    bytes[0x2000 + 17] ^= 1;
-    fs::write(newest, bytes).unwrap();
+    flip(&segments(&cluster.dir(1)).pop().unwrap(), 0x2000 + 17);
     (2..=3).for_each(|id| cluster.restart(id));
     cluster.peers.retain(|id, _| *id == 1);
     cluster.restart(1);
@@ -145,10 +143,7 @@ fn a_founder_finds_its_peers_although_its_only_state_is_corrupt() {
     let report = inspect::verify(&DiskFs::new(cluster.dir(1)), VerifyOptions::new(), &mut |_| {});
     let slot = report.unwrap().summary.slot(CONFIGURATION_SLOTS[0]).unwrap();
     let [segment] = &segments(&cluster.dir(1))[..] else { panic!("the log has rotated") };
-    let mut bytes = fs::read(segment).unwrap();
-    let at = bytes.windows(slot.len()).position(|value| value == slot).unwrap();
-    bytes[at] ^= 1;
-    fs::write(segment, bytes).unwrap();
+    flip(segment, offset_of(segment, &slot).unwrap());
     cluster.peers.retain(|id, _| *id == 1);
     cluster.restart(1);
     await_repair(&cluster, 1);

@@ -16,6 +16,7 @@ use hardlog::{
     internal::{self, DumpOptions, DumpRow as Row, layout::segment_name},
     repair::{self, ApplyOptions, RepairOptions},
 };
+use hardlog_effort::files::flip;
 
 use super::{
     cluster::{Cluster, SEGMENT, read, until},
@@ -213,10 +214,7 @@ pub(super) fn filled(mut cluster: Cluster) -> Cluster {
 pub(super) fn corrupt_header(dir: &Path, from_last: usize) {
     let places = batches(dir);
     let (segment, offset) = places[places.len() - 1 - from_last];
-    let file = dir.join(segment_name(segment));
-    let mut bytes = fs::read(&file).unwrap();
-    bytes[usize::try_from(offset + 17).unwrap()] ^= 1;
-    fs::write(file, bytes).unwrap();
+    flip(&dir.join(segment_name(segment)), offset + 17);
 }
 
 fn lose_newest_header(dir: &Path) {

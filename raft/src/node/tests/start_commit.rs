@@ -1,8 +1,9 @@
 //! What a node knows to be committed at its start, after a repair has lost the stored commit index.
 
-use std::{fs, io::Write, path::Path};
+use std::{io::Write, path::Path};
 
 use hardlog::{Entry, EntryId, HardState, Index, Log, Options, Term};
+use hardlog_effort::files::{edit, newest};
 
 use super::on_disk::{Counter, start_commit};
 use crate::{identity, node::recovery_steps::LogInfo, payload::Payload};
@@ -25,11 +26,7 @@ fn mark_snapshot(log: &mut Log, index: Index, term: Term) {
 }
 
 fn corrupt_newest_snapshot(dir: &Path) {
-    let paths = fs::read_dir(dir.join("snapshots")).unwrap().map(|file| file.unwrap().path());
-    let newest = paths.max().unwrap();
-    let mut bytes = fs::read(&newest).unwrap();
-    *bytes.last_mut().unwrap() ^= 1;
-    fs::write(newest, bytes).unwrap();
+    edit(&newest(&dir.join("snapshots"), "snap"), |bytes| *bytes.last_mut().unwrap() ^= 1);
 }
 
 /// A node fell back from a corrupt snapshot, and started with a commit index below its mark.

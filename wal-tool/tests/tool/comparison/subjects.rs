@@ -6,6 +6,7 @@ use std::{
 };
 
 use hardlog::fs::sim::SimFs;
+use hardlog_effort::files::copy_dir;
 
 use crate::{directories as logs, fixtures, run, text, values};
 
@@ -25,7 +26,7 @@ pub(super) fn create(root: &Path) -> Vec<PathBuf> {
     let healthy = logs::healthy();
     let groups = logs::many();
     for (name, data) in fixtures::all() {
-        add(&name, &healthy, &|log| fixtures::copy(&data, log));
+        add(&name, &healthy, &|log| copy_dir(&data, log));
     }
     // These kinds damage only the default log, which the groups leave empty.
     let in_groups = DAMAGE_KINDS.into_iter().filter(|kind| !["payload", "snapshot"].contains(kind));

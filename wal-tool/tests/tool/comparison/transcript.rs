@@ -9,11 +9,11 @@ use std::{
     process::{Command, Output},
 };
 
-use hardlog_effort::files::tree;
+use hardlog_effort::files::{copy_dir, tree};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{TOOL, fixtures};
+use crate::TOOL;
 
 /// The digits after each of these texts are masked.
 const VARYING: [&str; 9] = [
@@ -47,7 +47,7 @@ pub(super) struct Transcript {
 impl<'a> Session<'a> {
     pub(super) fn new(program: &'a Path, subject: &Path) -> Self {
         let home = tempfile::tempdir().expect("create a temporary directory");
-        fixtures::copy(subject, home.path());
+        copy_dir(subject, home.path());
         let files = tree(home.path());
         let name = subject.file_name().expect("the path has a name");
         let is_encrypted = name.to_string_lossy().contains("encrypted");
