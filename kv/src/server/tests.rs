@@ -5,6 +5,7 @@ use std::{
     net::{Shutdown, SocketAddr, TcpStream},
 };
 
+use hardlog_effort::holds_within;
 use hardlog_raft::status::WriteBlock;
 use tokio::time::{Instant, sleep_until};
 
@@ -27,11 +28,8 @@ struct Running {
 impl Running {
     /// Waits until at most `count` clients have a place. A client cannot observe its release.
     fn wait_for_clients(&self, count: usize, patience: Duration) {
-        let deadline = Instant::now() + patience;
-        while self.shared.connected() > count {
-            assert!(Instant::now() < deadline, "more than {count} clients stay connected");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        let has_room = || self.shared.connected() <= count;
+        assert!(holds_within(patience, has_room), "more than {count} clients stay connected");
     }
 }
 

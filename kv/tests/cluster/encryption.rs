@@ -10,7 +10,10 @@ use std::{
 };
 
 use hardlog::MasterKey;
-use hardlog_effort::files::{contains, tree};
+use hardlog_effort::{
+    KillOnDrop,
+    files::{contains, tree},
+};
 use hardlog_kv::{
     client::{Client, Connection},
     local::{LocalCluster, NodeOptions},
@@ -19,17 +22,14 @@ use hardlog_kv::{
 };
 use tempfile::TempDir;
 
-use crate::{
-    harness::{PROGRAM, TIMEOUT, info, temp_dir, until, write_with_retry},
-    members::ExtraNode,
-};
+use crate::harness::{PROGRAM, TIMEOUT, info, temp_dir, until, write_with_retry};
 
 const CANARY: &str = "canary-4f1c";
 
 /// Nodes that each get their own flags. They run in one directory, which also holds the key files
 /// `old.key` and `new.key`.
 struct Nodes {
-    running: BTreeMap<u64, ExtraNode>,
+    running: BTreeMap<u64, KillOnDrop>,
     /// Only reserves the ports.
     ports: LocalCluster,
     dir: TempDir,
@@ -85,7 +85,7 @@ impl Nodes {
         let output = fs::File::create(self.path(&format!("{id}.out"))).unwrap();
         let mut command = self.program(&self.serve(id, peers, flags));
         command.stdin(Stdio::piped()).stdout(output.try_clone().unwrap()).stderr(output);
-        self.running.insert(id, ExtraNode(command.spawn().unwrap()));
+        self.running.insert(id, KillOnDrop(command.spawn().unwrap()));
         until("the node to listen", || {
             let ended = self.running.get_mut(&id).unwrap().0.try_wait().unwrap();
             assert!(ended.is_none(), "{}", self.output(id));
@@ -199,7 +199,7 @@ fn a_node_without_the_clusters_key_or_passwords_is_added_only_by_force() {
     let spawn = |nodes: &mut Nodes, id, peers: &[u64], flags: String| {
         let mut command = nodes.program(&nodes.serve(id, peers, &flags));
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        nodes.running.insert(id, ExtraNode(command.spawn().unwrap()));
+        nodes.running.insert(id, KillOnDrop(command.spawn().unwrap()));
     };
     // Repeats the command until it succeeds or fails with `refusal`. Returns whether it succeeded.
     let add = |nodes: &Nodes, id: u64, flags: &str, refusal: &str| {
@@ -236,7 +236,7 @@ fn a_founder_needs_the_clusters_password_until_it_has_entries() {
     let mut command = nodes.program(&nodes.serve(3, &all, "--create"));
     let output = fs::File::create(nodes.path("3.out")).unwrap();
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(output);
-    let mut node = ExtraNode(command.spawn().unwrap());
+    let mut node = KillOnDrop(command.spawn().unwrap());
     assert!(!until("the node to stop", || node.0.try_wait().unwrap()).success());
     assert!(nodes.output(3).contains("lacks that node's passwords"), "{}", nodes.output(3));
     // The second start is that of a member whose turn in a rolling restart has not come yet.

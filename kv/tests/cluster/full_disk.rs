@@ -2,23 +2,13 @@
 
 use std::{
     fs,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 use hardlog::{fs::DiskFs, inspect, internal::layout::segment_name};
+use hardlog_effort::{KillOnDrop, skipped};
 
-use crate::harness::{PROGRAM, TestCluster, info, skipped, until, write_with_retry};
-
-/// A node process that is killed on drop.
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::harness::{PROGRAM, TestCluster, info, until, write_with_retry};
 
 #[test]
 fn a_repair_waits_for_disk_space_and_descriptors() {
@@ -46,7 +36,7 @@ fn a_repair_waits_for_disk_space_and_descriptors() {
     let mut command = Command::new("sh");
     command.args(["-c", limits, PROGRAM]).args(cluster.nodes.serve_arguments(2));
     let node = command.stdin(Stdio::null()).stdout(out.try_clone().unwrap()).stderr(out).spawn();
-    let mut node = Node(node.unwrap());
+    let mut node = KillOnDrop(node.unwrap());
     until("the full-disk message", || {
         assert!(node.0.try_wait().unwrap().is_none(), "{}", fs::read_to_string(&output).unwrap());
         fs::read_to_string(&output).unwrap().contains("waiting for space").then_some(())

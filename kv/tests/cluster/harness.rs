@@ -7,9 +7,10 @@ use std::{
     path::Path,
     process::{Command, Output, Stdio},
     sync::atomic::{AtomicBool, Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
+use hardlog_effort::{poll, skipped};
 use hardlog_kv::{
     client::{Client, Connection},
     local::{LocalCluster, NodeOptions},
@@ -150,15 +151,8 @@ pub(crate) fn write_with_retry(client: &mut Client, words: &[impl AsRef<[u8]>]) 
 }
 
 /// Polls until the closure returns a value, and panics on timeout.
-pub(crate) fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(seen) = poll() {
-            return seen;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+pub(crate) fn until<T>(what: &str, attempt: impl FnMut() -> Option<T>) -> T {
+    poll(TIMEOUT, attempt).unwrap_or_else(|| panic!("timed out waiting for {what}"))
 }
 
 /// Returns a field of a node's INFO.
@@ -182,13 +176,6 @@ pub(crate) fn has(program: &str) -> bool {
         skipped(&format!("{program} (Debian's redis-tools has it)"));
     }
     found
-}
-
-/// Reports that a test is skipped for a missing program. Panics if `HARDLOG_REQUIRE_PROGRAMS` is
-/// set.
-pub(crate) fn skipped(wanted: &str) {
-    assert!(std::env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none(), "missing: {wanted}");
-    std::io::stderr().write_all(format!("SKIPPED: not installed: {wanted}\n").as_bytes()).unwrap();
 }
 
 /// Runs redis-cli against one node.

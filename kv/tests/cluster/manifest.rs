@@ -8,13 +8,14 @@ use std::{
 };
 
 use hardlog::{Log, Options, fs::DiskFs, inspect::LiveEntries};
+use hardlog_effort::KillOnDrop;
 use hardlog_kv::{client::Client, resp::Reply};
 use hardlog_raft::status::StoredStatus;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     harness::{PROGRAM, TIMEOUT, temp_dir, until, write_with_retry},
-    members::{ExtraNode, free},
+    members::free,
     monitor::get,
 };
 
@@ -44,7 +45,7 @@ impl Pod {
     }
 
     /// Runs the container. Only the addresses and the volume's path differ from the manifest.
-    fn start(&self, peers: &str) -> ExtraNode {
+    fn start(&self, peers: &str) -> KillOnDrop {
         let programs = Path::new(PROGRAM).parent().unwrap().display();
         let mut shell = Command::new("sh");
         shell.args(["-ec", between("- |\n", "startupProbe:")]).current_dir(&self.volume);
@@ -59,7 +60,7 @@ impl Pod {
             shell.env(format!("HARDLOG_KV_{name}"), address.to_string());
         }
         let output = fs::File::create(self.volume.path().join("output")).unwrap();
-        ExtraNode(shell.stdout(output).stderr(Stdio::null()).spawn().unwrap())
+        KillOnDrop(shell.stdout(output).stderr(Stdio::null()).spawn().unwrap())
     }
 
     fn touch(&self, name: &str) {

@@ -4,26 +4,16 @@ use std::{
     io::{BufReader, Write},
     net::{SocketAddr, TcpStream},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
+use hardlog_effort::KillOnDrop;
 use hardlog_kv::{
     client::{Client, Connection},
     resp::Reply,
 };
 
 use crate::harness::{PROGRAM, TIMEOUT, TestCluster, info, temp_dir, until, write_with_retry};
-
-/// A node started outside the `LocalCluster`, which is killed on drop.
-pub(crate) struct ExtraNode(pub(crate) Child);
-
-impl Drop for ExtraNode {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Sends a RAFT command to the leader, retrying until it succeeds.
 fn order(cluster: &TestCluster, words: &[&str]) {
@@ -73,7 +63,7 @@ pub(crate) fn hold(port: u16) -> u16 {
 }
 
 /// Starts node 4, and returns it with its client address and its argument for RAFT ADD.
-fn start_joining_node(cluster: &TestCluster, dir: &Path) -> (ExtraNode, SocketAddr, String) {
+fn start_joining_node(cluster: &TestCluster, dir: &Path) -> (KillOnDrop, SocketAddr, String) {
     let (client_port, raft_port) = (free(), free());
     let place = format!("127.0.0.1:{client_port}@{raft_port}");
     let address: SocketAddr = format!("127.0.0.1:{client_port}").parse().unwrap();
@@ -90,7 +80,7 @@ fn start_joining_node(cluster: &TestCluster, dir: &Path) -> (ExtraNode, SocketAd
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let extra = ExtraNode(child);
+    let extra = KillOnDrop(child);
     until("the new node", || Connection::open(address).ok());
     (extra, address, place)
 }
@@ -179,7 +169,7 @@ fn clients_find_a_node_that_moved_and_an_operator_can_move_one_by_hand() {
     let arguments =
         arguments.iter().map(|argument| argument.to_str().unwrap().replace(&was, &place));
     let child = Command::new(PROGRAM).args(arguments).stdout(Stdio::null()).spawn().unwrap();
-    let moved = ExtraNode(child);
+    let moved = KillOnDrop(child);
     until("the leader to learn the new address", || {
         (peer_field(&cluster, id, "client")? == address.to_string()).then_some(())
     });

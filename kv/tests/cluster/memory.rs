@@ -6,11 +6,12 @@ use std::{
     process::{Command, Stdio},
 };
 
+use hardlog_effort::KillOnDrop;
 use hardlog_kv::client::Connection;
 
 use crate::{
     harness::{PROGRAM, TestCluster, info, temp_dir, until, write_with_retry},
-    members::{ExtraNode, free},
+    members::free,
 };
 
 const STATE_MIB: u64 = 32;
@@ -44,7 +45,7 @@ fn requests_to_a_node_without_monitoring_leave_no_memory_behind() {
         .arg(format!("--peers=1={address}@{}", free()))
         .stdout(Stdio::null())
         .spawn();
-    let node = ExtraNode(node.unwrap());
+    let node = KillOnDrop(node.unwrap());
     until("the node to lead", || info(address, "role").filter(|role| role == "master"));
     let mut socket = TcpStream::connect(address).unwrap();
     let mut read_thousands = |count| {

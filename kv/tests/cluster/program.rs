@@ -4,9 +4,10 @@ use std::{
     io::{BufRead, BufReader},
     net::{SocketAddr, TcpListener},
     path::Path,
-    process::{Child, ChildStdout, Command, Output, Stdio},
+    process::{ChildStdout, Command, Output, Stdio},
 };
 
+use hardlog_effort::KillOnDrop;
 use hardlog_kv::{
     client::Connection,
     local::{LocalCluster, NodeOptions},
@@ -21,7 +22,7 @@ use crate::{
 
 /// A running `hardlog-kv cluster` process.
 struct Running {
-    child: Child,
+    child: KillOnDrop,
     out: BufReader<ChildStdout>,
     /// `HOST:PORT` of each node.
     nodes: Vec<String>,
@@ -43,6 +44,7 @@ impl Running {
             .spawn()
             .unwrap();
         let out = BufReader::new(child.stdout.take().unwrap());
+        let child = KillOnDrop(child);
         let mut running = Self { child, out, nodes: Vec::new(), printed: String::new() };
         loop {
             let mut line = String::new();
@@ -68,7 +70,7 @@ impl Running {
     }
 
     fn signal(&self, signal: &str) {
-        let id = self.child.id().to_string();
+        let id = self.child.0.id().to_string();
         assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
     }
 
@@ -80,14 +82,6 @@ impl Running {
                 Connection::open(address).is_err().then_some(())
             });
         }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -114,7 +108,7 @@ fn a_cluster_stops_on_ctrl_c_and_restarts_with_its_data() {
     let set = first.client(&["SET", "greeting", "hello"]);
     assert_eq!((text(&set).as_str(), set.status.code()), ("OK\n", Some(0)));
     first.signal("-INT");
-    assert!(first.child.wait().unwrap().success());
+    assert!(first.child.0.wait().unwrap().success());
     first.await_silence();
     let mut rest = String::new();
     std::io::Read::read_to_string(&mut first.out, &mut rest).unwrap();
@@ -150,7 +144,7 @@ fn a_second_start_is_rejected_and_changes_nothing() {
     );
     assert_eq!(file(), before);
     first.signal("-INT");
-    assert!(first.child.wait().unwrap().success());
+    assert!(first.child.0.wait().unwrap().success());
     let again = Running::start(dir.path());
     assert_eq!(again.nodes, first.nodes);
     assert_eq!(text(&again.client(&["GET", "greeting"])), "hello\n");
@@ -162,7 +156,7 @@ fn ports_that_other_programs_took_are_named_and_replaced_and_the_data_is_there()
     let mut first = Running::start(dir.path());
     assert_eq!(text(&first.client(&["SET", "greeting", "hello"])), "OK\n");
     first.signal("-INT");
-    assert!(first.child.wait().unwrap().success());
+    assert!(first.child.0.wait().unwrap().success());
     first.await_silence();
     let file = std::fs::read_to_string(dir.path().join("cluster")).unwrap();
     let members = file.lines().find_map(|line| line.strip_prefix("nodes ")).unwrap();
@@ -211,8 +205,8 @@ fn nodes_do_not_outlive_a_cluster_that_is_killed() {
     let dir = dir_with_held_ports();
     let mut cluster = Running::start(dir.path());
     assert_eq!(text(&cluster.client(&["SET", "greeting", "hello"])), "OK\n");
-    cluster.child.kill().unwrap();
-    cluster.child.wait().unwrap();
+    cluster.child.0.kill().unwrap();
+    cluster.child.0.wait().unwrap();
     // Restart immediately. The new cluster must wait for the old nodes to release ports and logs.
     let again = Running::start(dir.path());
     assert_eq!(again.nodes, cluster.nodes);

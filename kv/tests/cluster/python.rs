@@ -2,7 +2,9 @@
 
 use std::process::Command;
 
-use crate::harness::{TestCluster, info, skipped, until};
+use hardlog_effort::skipped;
+
+use crate::harness::{TestCluster, info, until};
 
 /// Writes with each node as the seed, and prints the port that served the write. After a line on
 /// standard input, retries a write until it succeeds. Each retry uses a new client, because the

@@ -8,12 +8,13 @@ use std::{
 };
 
 use hardlog::{backup::CopiedFile, fs::DiskFs};
+use hardlog_effort::KillOnDrop;
 use hardlog_kv::{client::Client, resp::Reply};
 use serde_json::json;
 
 use crate::{
     harness::{PROGRAM, TIMEOUT, TestCluster, info, temp_dir, until, write_with_retry},
-    members::{ExtraNode, free},
+    members::free,
 };
 
 /// Writes a backup in the layout of `wal-tool backup`.
@@ -37,10 +38,10 @@ fn restore(root: &Path, arguments: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
-fn serve(root: &Path, arguments: &str) -> ExtraNode {
+fn serve(root: &Path, arguments: &str) -> KillOnDrop {
     let mut command = Command::new(PROGRAM);
     command.current_dir(root).args(["serve", "--cluster=abc"]).args(arguments.split(' '));
-    ExtraNode(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    KillOnDrop(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
 }
 
 #[test]

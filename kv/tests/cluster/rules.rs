@@ -9,13 +9,13 @@ use std::{
 };
 
 use hardlog::{EntryId, Log, Options};
-use hardlog_effort::files::tree;
+use hardlog_effort::{KillOnDrop, files::tree};
 use hardlog_kv::{client::Connection, resp::Reply};
 use tempfile::TempDir;
 
 use crate::{
     harness::{PROGRAM, info, temp_dir, until},
-    members::{ExtraNode, free},
+    members::free,
 };
 
 const SERVE: &str = "serve --id=1 --peers=1=127.0.0.1:0@0 --segment=4 --stop-with-stdin";
@@ -205,14 +205,14 @@ fn a_variable_that_should_name_a_file_is_not_echoed_and_must_not_be_empty() {
 }
 
 /// Starts a node after a shell has run `before`, and returns its client address.
-fn serve_after(root: &Path, before: &str) -> (ExtraNode, SocketAddr) {
+fn serve_after(root: &Path, before: &str) -> (KillOnDrop, SocketAddr) {
     let address = SocketAddr::from(([127, 0, 0, 1], free()));
     let script = format!(
         "{before}; exec \"$0\" serve --id=1 --peers=1={address}@0 --segment=4 --dir=d --create 2>errors"
     );
     let mut shell = Command::new("sh");
     shell.current_dir(root).args(["-c", &script, PROGRAM]).stdout(Stdio::null());
-    (ExtraNode(shell.spawn().unwrap()), address)
+    (KillOnDrop(shell.spawn().unwrap()), address)
 }
 
 #[test]

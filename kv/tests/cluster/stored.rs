@@ -6,12 +6,12 @@ use std::{
     process::{Command, Stdio},
 };
 
-use hardlog_effort::unpack_releases;
+use hardlog_effort::{KillOnDrop, unpack_releases};
 use hardlog_kv::{client::Client, resp::Reply};
 
 use crate::{
     harness::{PROGRAM, TIMEOUT, temp_dir, write_with_retry},
-    members::{ExtraNode, free},
+    members::free,
 };
 
 const KEYS: &str = "MGET old swapped counter once new first second";
@@ -24,7 +24,7 @@ fn check_and_write(home: &Path, cluster: &str) {
     for (key_count, added) in [(8, Reply::Null), (9, Reply::text("v"))] {
         let mut serve = Command::new(PROGRAM);
         serve.args(arguments.split(' ')).arg(cluster).current_dir(home);
-        let _node = ExtraNode(serve.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        let _node = KillOnDrop(serve.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
         let mut client = Client::new(vec![address], TIMEOUT);
         let mut call = |line: &str| client.call(&line.split(' ').collect::<Vec<_>>()).unwrap();
         let Reply::Bulk(session) = call("GET session") else { panic!("no session is stored") };

@@ -15,6 +15,7 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use hardlog_effort::{holds_within, skipped};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -57,9 +58,7 @@ impl Browser {
             quiet.is_ok_and(|status| status.success())
         };
         let Some(program) = PROGRAMS.iter().find(is_installed) else {
-            let required = std::env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_some();
-            assert!(!required, "no Chromium, and HARDLOG_REQUIRE_PROGRAMS is set");
-            eprintln!("SKIPPED: no Chromium on this machine");
+            skipped("Chromium");
             return None;
         };
         let temp_dir = TempDir::new().unwrap();
@@ -152,11 +151,8 @@ impl Browser {
         self.call("Page.navigate", json!({ "url": "about:blank" }));
         let url = format!("file://{}{link}", page.display());
         self.call("Page.navigate", json!({ "url": url }));
-        let until = Instant::now() + TIMEOUT;
-        while self.eval("document.readyState") != "complete" {
-            assert!(Instant::now() < until, "{url} does not load");
-            thread::sleep(Duration::from_millis(20));
-        }
+        let is_loaded = || self.eval("document.readyState") == "complete";
+        assert!(holds_within(TIMEOUT, is_loaded), "{url} does not load");
         self.frame();
     }
 

@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog_effort::{holds_within, skipped};
 use tempfile::TempDir;
 
 use crate::stdout_of;
@@ -25,8 +26,7 @@ fn server() -> Option<PathBuf> {
     if server.is_file() {
         return Some(server);
     }
-    assert!(std::env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none(), "no {}", server.display());
-    eprintln!("SKIPPED: not built: hardlog-kv (`cargo build -p hardlog-kv` does)");
+    skipped("hardlog-kv (`cargo build -p hardlog-kv` builds it)");
     None
 }
 
@@ -46,14 +46,6 @@ fn processes(dir: &Path) -> Vec<String> {
     let lines = String::from_utf8_lossy(&listed.stdout).into_owned();
     let named = lines.lines().filter(|line| line.contains(name) && line.contains("serve"));
     named.map(str::to_owned).collect()
-}
-
-fn until(what: &str, mut look: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !look() {
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// Sends a command and returns the output up to the line that contains `wanted`.
@@ -193,7 +185,7 @@ fn nodes_exit_when_raft_lab_is_killed() {
     assert_eq!(processes(dir.path()).len(), 1);
     child.kill().unwrap();
     child.wait().unwrap();
-    until("the node to end", || processes(dir.path()).is_empty());
+    assert!(holds_within(TIMEOUT, || processes(dir.path()).is_empty()), "the node still runs");
 }
 
 #[test]

@@ -6,10 +6,10 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
-    thread,
     time::{Duration, Instant},
 };
 
+use hardlog_effort::holds_within;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -186,11 +186,7 @@ fn is_running(pid: &str) -> bool {
 }
 
 fn wait_until(what: &str, is: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !is() {
-        assert!(began.elapsed() < Duration::from_secs(20), "{what}");
-        thread::sleep(Duration::from_millis(5));
-    }
+    assert!(holds_within(Duration::from_secs(20), is), "{what}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! A node is this test program again. It gets its listening socket as standard input, so that it
 //! keeps its port across restarts, and is controlled through a socket in place of standard error.
 
-#![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "only the core is pure")]
+#![expect(clippy::disallowed_methods, reason = "only the core is pure")]
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -12,11 +12,12 @@ use std::{
         fd::{AsFd, OwnedFd},
         unix::net::UnixStream,
     },
-    process::{Child, Command, Stdio},
-    time::{Duration, Instant},
+    process::{Command, Stdio},
+    time::Duration,
 };
 
 use hardlog::fs::sim::Rng;
+use hardlog_effort::{KillOnDrop, poll};
 
 const ARGUMENTS: &str = "REDB_COUNTER_ARGUMENTS";
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -37,7 +38,7 @@ fn node() {
 }
 
 struct Process {
-    child: Child,
+    _child: KillOnDrop,
     control: BufReader<UnixStream>,
 }
 
@@ -67,13 +68,6 @@ impl Process {
     }
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _already_exited = self.child.kill();
-        let _status = self.child.wait();
-    }
-}
-
 struct Cluster {
     nodes: Vec<Process>,
     listeners: Vec<TcpListener>,
@@ -97,7 +91,8 @@ impl Cluster {
             .stderr(OwnedFd::from(other_end))
             .spawn()
             .unwrap();
-        self.nodes.insert(at, Process { child, control: BufReader::new(control) });
+        let control = BufReader::new(control);
+        self.nodes.insert(at, Process { _child: KillOnDrop(child), control });
         self.nodes[at].ask("local").unwrap();
     }
 
@@ -111,15 +106,8 @@ impl Cluster {
     }
 }
 
-fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(result) = attempt() {
-            return result;
-        }
-        assert!(started.elapsed() < PATIENCE, "{what} keeps failing");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+fn until<T>(what: &str, attempt: impl FnMut() -> Option<T>) -> T {
+    poll(PATIENCE, attempt).unwrap_or_else(|| panic!("{what} keeps failing"))
 }
 
 fn listener() -> TcpListener {

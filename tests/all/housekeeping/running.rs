@@ -4,8 +4,7 @@ use std::{
     collections::BTreeMap,
     fs,
     sync::{Arc, Mutex},
-    thread::sleep,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use hardlog::{
@@ -15,7 +14,7 @@ use hardlog::{
         sim::{Model, Rng, SimFs},
     },
 };
-use hardlog_effort::files;
+use hardlog_effort::{files, holds_within};
 
 use super::{
     KEPT, LogDir, NEXT, append, assert_complete, copy_dir, moved_and_linked, options, payload,
@@ -134,11 +133,8 @@ fn an_open_log_survives_the_deletion_of_its_preallocated_segment() {
         let place = log.copy();
         let (mut log, _) = Log::open(place.at(""), options().background(true)).unwrap();
         append(&mut log, 25);
-        let (began, made) = (Instant::now(), |name: &String| name.starts_with("spare"));
-        while !files::names(&place.at("tmp")).iter().any(made) {
-            assert!(began.elapsed() < Duration::from_secs(60), "nothing was preallocated");
-            sleep(Duration::from_millis(20));
-        }
+        let has_spare = || files::names(&place.at("tmp")).iter().any(|it| it.starts_with("spare"));
+        assert!(holds_within(Duration::from_secs(60), has_spare), "nothing was preallocated");
         change(&place);
         append(&mut log, 80);
         assert!(log.halted().is_none(), "{what}: {:?}", log.halted());

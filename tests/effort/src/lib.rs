@@ -15,16 +15,20 @@
 
 pub mod files;
 pub mod payloads;
+mod process;
 mod releases;
 // The engine's own tests use this crate, so it cannot depend on the engine.
 #[path = "../../../storage/src/rng.rs"]
 pub mod rng;
 mod temp_dir;
+mod wait;
 
 use std::{env, fmt::Debug, str::FromStr};
 
+pub use process::{KillOnDrop, skipped};
 pub use releases::unpack_releases;
 pub use temp_dir::low_latency_temp_dir;
+pub use wait::{holds_within, poll};
 
 const EFFORT: &str = "HARDLOG_TEST_EFFORT";
 

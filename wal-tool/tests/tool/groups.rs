@@ -6,10 +6,11 @@ use std::{
     path::Path,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
+    time::Duration,
 };
 
 use hardlog::{Entry, Groups, Options};
-use hardlog_effort::files::newest;
+use hardlog_effort::{files::newest, holds_within};
 use serde_json::Value;
 
 use crate::{code, directories as logs, text, tool};
@@ -244,17 +245,12 @@ fn groups_can_be_listed_while_the_directory_is_written() {
 
 /// Waits until the worker has indexed all sealed segments. An earlier copy has the warning W104.
 fn await_index_files(dir: &Path) {
-    let started = std::time::Instant::now();
-    loop {
+    let is_indexed = || {
         let disk = hardlog::fs::DiskFs::new(dir);
         let files = hardlog::inspect::list_files(&disk).expect("list the files");
-        let mut sealed = files.segments.keys().rev().skip(1);
-        if sealed.all(|id| dir.join(format!("{id:020}.idx")).exists()) {
-            return;
-        }
-        assert!(started.elapsed().as_secs() < 60, "a sealed segment has no index file");
-        std::thread::sleep(std::time::Duration::from_millis(5));
-    }
+        files.segments.keys().rev().skip(1).all(|id| dir.join(format!("{id:020}.idx")).exists())
+    };
+    assert!(holds_within(Duration::from_mins(1), is_indexed), "a sealed segment has no index file");
 }
 
 #[test]

@@ -3,13 +3,14 @@
 use std::{
     fs,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 use hardlog::{
     Batch, Groups, Log, Options,
     fs::{DiskFs, Fs},
 };
+use hardlog_effort::KillOnDrop;
 
 use crate::{TOOL, code, tool};
 
@@ -42,7 +43,7 @@ fn snapshot_count(home: &Path) -> u64 {
 }
 
 /// A backup process, killed when dropped.
-struct Backup(Child);
+struct Backup(KillOnDrop);
 
 impl Backup {
     /// Starts a backup and suspends it while it holds its pin.
@@ -51,9 +52,8 @@ impl Backup {
         for _ in 0..100 {
             let mut command = Command::new("sh");
             command.args(["-c", r#"ulimit -n 32; exec "$0" backup store "$1""#, TOOL, target]);
-            let mut backup = Self(
-                command.current_dir(home).stdout(Stdio::null()).spawn().expect("start the process"),
-            );
+            let child = command.current_dir(home).stdout(Stdio::null()).spawn();
+            let mut backup = Self(KillOnDrop(child.expect("start the process")));
             while !store.is_pinned() && backup.state() != 'Z' {}
             backup.signal("STOP");
             while !matches!(backup.state(), 'T' | 'Z') {}
@@ -61,14 +61,14 @@ impl Backup {
                 return backup;
             }
             backup.signal("CONT");
-            assert!(backup.0.wait().expect("wait for the process").success());
+            assert!(backup.0.0.wait().expect("wait for the process").success());
             fs::remove_dir_all(home.join(target)).expect("remove the directory");
         }
         panic!("the backup never pinned the store");
     }
 
     fn signal(&self, name: &str) {
-        let script = format!("kill -{name} {}", self.0.id());
+        let script = format!("kill -{name} {}", self.0.0.id());
         assert!(
             Command::new("sh").args(["-c", &script]).status().expect("run the command").success()
         );
@@ -77,17 +77,10 @@ impl Backup {
     /// The process state: `T` if stopped, `Z` after it exited.
     fn state(&self) -> char {
         let stat =
-            fs::read_to_string(format!("/proc/{}/stat", self.0.id())).expect("read the file");
+            fs::read_to_string(format!("/proc/{}/stat", self.0.0.id())).expect("read the file");
         stat.rsplit_once(") ")
             .and_then(|(_, rest)| rest.chars().next())
             .expect("the stat line has a process state")
-    }
-}
-
-impl Drop for Backup {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -111,7 +104,7 @@ fn a_backup_pins_files_until_it_finishes_or_is_killed() {
     groups.remove(GROUP_COUNT - 1).expect("remove the group");
     snapshot_all(&mut logs);
     backup.signal("CONT");
-    assert!(backup.0.wait().expect("wait for the process").success());
+    assert!(backup.0.0.wait().expect("wait for the process").success());
     assert!(code(&tool(home, "restore kept restored")) <= 1);
     let (restored, _) = Groups::open(home.join("restored"), options()).expect("open the store");
     for key in 0..GROUP_COUNT - 1 {

@@ -7,6 +7,8 @@
 
 use std::{env, fs, path::Path, process::Command};
 
+use hardlog_effort::skipped;
+
 use crate::{
     TOOL, directories as logs,
     modes::{Kind, key, single},
@@ -76,8 +78,7 @@ fn run_in_shell(home: &Path, command: &str, digest: &str) -> String {
 fn documented_sessions_match_the_actual_output() {
     let jq = Command::new("jq").arg("--version").output().is_ok_and(|out| out.status.success());
     if !jq {
-        assert!(env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none(), "there is no jq");
-        eprintln!("skipped: the documented commands that need jq");
+        skipped("jq, which some documented commands need");
     }
     let _guard = crate::PAGES.lock();
     let commands: usize = crate::PAGE_PATHS.map(|page| replay_page(page, jq)).iter().sum();

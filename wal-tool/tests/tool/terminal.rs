@@ -14,7 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog_effort::files::{list, names, tree};
+use hardlog_effort::{
+    files::{list, names, tree},
+    holds_within, poll,
+};
 use rustix::{
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
     termios::{Winsize, tcsetwinsize},
@@ -90,11 +93,8 @@ impl Terminal {
 
     /// Waits until `words` are on the screen.
     pub(crate) fn wait_for(&self, words: &str) {
-        let start = Instant::now();
-        while !self.screen().contains(words) {
-            assert!(start.elapsed() < LONG, "no {words:?} on the screen: {}", self.screen());
-            thread::sleep(Duration::from_millis(5));
-        }
+        let is_shown = holds_within(LONG, || self.screen().contains(words));
+        assert!(is_shown, "no {words:?} on the screen: {}", self.screen());
     }
 
     pub(crate) fn type_in(&mut self, keys: &str) {
@@ -103,16 +103,10 @@ impl Terminal {
 
     /// Waits for the tool to exit, and returns its exit code and all output.
     pub(crate) fn end(mut self) -> (i32, String) {
-        let start = Instant::now();
-        let status = loop {
-            if let Some(status) = self.child.try_wait().expect("wait for the process") {
-                break status;
-            }
-            if start.elapsed() > LONG {
-                self.child.kill().expect("kill the child process");
-                panic!("the tool did not exit: {}", self.screen());
-            }
-            thread::sleep(Duration::from_millis(5));
+        let Some(status) = poll(LONG, || self.child.try_wait().expect("wait for the process"))
+        else {
+            self.child.kill().expect("kill the child process");
+            panic!("the tool did not exit: {}", self.screen());
         };
         self.reader.join().expect("join the reader thread");
         let code = status.code().unwrap_or_else(|| panic!("killed by a signal: {status}"));
@@ -270,13 +264,9 @@ fn ctrl_c_removes_partial_output() {
             terminal.type_in(&format!("{line}\n"));
         }
     }
-    let start = Instant::now();
     // Until the log exists, its creation could make the directory again just before the exit.
-    while !home.path().join("new.partial").join(hardlog::internal::layout::segment_name(1)).exists()
-    {
-        assert!(start.elapsed() < LONG, "{}", terminal.screen());
-        thread::sleep(Duration::from_millis(5));
-    }
+    let segment = home.path().join("new.partial").join(hardlog::internal::layout::segment_name(1));
+    assert!(holds_within(LONG, || segment.exists()), "{}", terminal.screen());
     terminal.type_in(CTRL_C);
     let (code, screen) = terminal.end();
     assert_eq!(code, 130, "{screen}");

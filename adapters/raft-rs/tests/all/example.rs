@@ -7,10 +7,12 @@ use std::{
     io::{Read, Write},
     net::{Shutdown, TcpStream},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     sync::Mutex,
-    time::{Duration, Instant},
+    time::Duration,
 };
+
+use hardlog_effort::{KillOnDrop, poll};
 
 #[expect(dead_code, reason = "the test does not call main")]
 #[path = "../../examples/kv.rs"]
@@ -38,36 +40,18 @@ fn node() {
     kv::node(Path::new(&dir), id, 3).unwrap();
 }
 
-struct Process(Child);
-
-impl Process {
-    fn start(dir: &Path, id: u64) -> Self {
-        let args = ["--exact", "example::node", "--ignored", "--nocapture"];
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(args).env("KV_DIR", dir).env("KV_ID", id.to_string());
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self(command.spawn().unwrap())
-    }
-}
-
-impl Drop for Process {
-    /// SIGKILL.
-    fn drop(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
-    }
+fn start(dir: &Path, id: u64) -> KillOnDrop {
+    let args = ["--exact", "example::node", "--ignored", "--nocapture"];
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(args).env("KV_DIR", dir).env("KV_ID", id.to_string());
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    KillOnDrop(command.spawn().unwrap())
 }
 
 /// Repeats an idempotent request while its outcome is unknown, as it is if the leader changes.
 fn known_answer(request: impl Fn() -> kv::Result<String>) -> String {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
-        let answer = request().unwrap();
-        if answer != "unknown" {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "the outcome stays unknown");
-    }
+    let known = || Some(request().unwrap()).filter(|answer| answer != "unknown");
+    poll(Duration::from_secs(120), known).expect("the outcome stays unknown")
 }
 
 #[test]
@@ -75,8 +59,7 @@ fn acknowledged_writes_survive_killing_the_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     kv::init(dir, 3).unwrap();
-    let mut nodes: BTreeMap<u64, Process> =
-        (1..=3).map(|id| (id, Process::start(dir, id))).collect();
+    let mut nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, start(dir, id))).collect();
     let answered = Mutex::new(Vec::new());
     let set = &|key: String| {
         let answer = known_answer(|| kv::request(dir, 3, &format!("set {key} value of {key}")));
@@ -88,7 +71,7 @@ fn acknowledged_writes_survive_killing_the_nodes() {
         (0..5).for_each(|i| set(format!("before-{round}-{i}")));
         nodes.remove(&victim);
         (0..5).for_each(|i| set(format!("without-{round}-{i}")));
-        nodes.insert(victim, Process::start(dir, victim));
+        nodes.insert(victim, start(dir, victim));
     }
     // Enough writes to trigger a snapshot, which the stopped node must then receive.
     nodes.remove(&1);
@@ -97,12 +80,12 @@ fn acknowledged_writes_survive_killing_the_nodes() {
             scope.spawn(move || (0..125).for_each(|i| set(format!("key-{client}-{i}"))));
         }
     });
-    nodes.insert(1, Process::start(dir, 1));
+    nodes.insert(1, start(dir, 1));
     (0..5).for_each(|i| set(format!("last-{i}")));
     // Kills all nodes and restarts only two, which must be able to serve every write.
     nodes.clear();
     for id in 1..=2 {
-        nodes.insert(id, Process::start(dir, id));
+        nodes.insert(id, start(dir, id));
     }
     let answered = answered.into_inner().unwrap();
     for key in answered.iter().filter(|key| !key.starts_with("key-") || key.ends_with('7')) {
@@ -118,7 +101,7 @@ fn a_truncated_or_oversized_request_is_not_applied() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     kv::init(dir, 3).unwrap();
-    let _nodes = [1, 2, 3].map(|id| Process::start(dir, id));
+    let _nodes = [1, 2, 3].map(|id| start(dir, id));
     while kv::request(dir, 3, "set key complete").unwrap() != "ok" {}
     for request in ["cset key trunc".to_owned(), format!("cset key {}\n", "x".repeat(2 << 20))] {
         let addrs =

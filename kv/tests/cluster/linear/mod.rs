@@ -18,6 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog_effort::setting;
 use hardlog_kv::{
     client::Connection,
     local::proxy::{Proxy, Rule},
@@ -34,10 +35,6 @@ use crate::harness::{StopAtEnd, TIMEOUT, TestCluster, info, temp_dir, until, wri
 
 /// The default duration in seconds.
 const SECONDS: u64 = 12;
-
-fn option(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}
 
 /// Starts a cluster whose nodes communicate only through a proxy.
 fn behind_a_proxy(dir: TempDir, arguments: &[&str]) -> (TestCluster, Proxy) {
@@ -75,7 +72,7 @@ fn equal_states(cluster: &TestCluster, keys: &[String]) {
 
 #[test]
 fn histories_are_linearizable_under_kills_pauses_and_partitions() {
-    let (seconds, seed) = (option("HARDLOG_LINEAR_SECONDS", SECONDS), option("HARDLOG_SEED", 1));
+    let (seconds, seed) = (setting("HARDLOG_LINEAR_SECONDS", SECONDS), setting("HARDLOG_SEED", 1));
     let small = ["--tick=20", "--snapshot-every=1", "--keep-behind=200", "--segment=4"];
     let (mut cluster, proxy) = behind_a_proxy(tempfile::tempdir().unwrap(), &small);
     let (addresses, stop) = (cluster.nodes.addresses(), AtomicBool::new(false));

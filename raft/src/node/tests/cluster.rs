@@ -9,11 +9,12 @@ use std::{
         Arc, Mutex,
         mpsc::{Receiver, channel},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use hardlog::{Index, Options};
+use hardlog_effort::holds_within;
 use tempfile::TempDir;
 
 use super::{membership::transfer, retries::Replies};
@@ -285,12 +286,8 @@ fn raise_descriptor_limit() {
     }
 }
 
-pub(super) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < WAIT, "{what}: not within {WAIT:?}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+pub(super) fn until(what: &str, holds: impl FnMut() -> bool) {
+    assert!(holds_within(WAIT, holds), "{what}: not within {WAIT:?}");
 }
 
 pub(super) fn propose_later(

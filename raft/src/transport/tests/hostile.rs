@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use hardlog_effort::holds_within;
+
 use super::{
     super::{
         inbound::PENDING_HANDSHAKES_MAX,
@@ -51,10 +53,7 @@ impl Fixture {
         let _reset = stream.write_all(bytes);
         let mut rest = Vec::new();
         let _reset = stream.read_to_end(&mut rest);
-        let started = Instant::now();
-        while self.two.refusals().count == before && started.elapsed() < WAIT {
-            std::thread::yield_now();
-        }
+        assert!(holds_within(WAIT, || self.two.refusals().count > before), "nothing was refused");
         let (peer, why) = self.two.refusals().last.expect("a refusal");
         assert_eq!(peer, Some(3), "{why}");
         why
@@ -255,22 +254,16 @@ fn an_invalid_hello_is_rejected_with_a_reason() {
         Verdict::Log
     );
     // A refusal is recorded after its connection is closed, and could overtake the next one.
-    let started = Instant::now();
-    while fixture.two.refusals().count < 4 {
-        assert!(started.elapsed() < WAIT, "{:?}", fixture.two.refusals());
-        std::thread::yield_now();
-    }
+    let refusals = || fixture.two.refusals();
+    assert!(holds_within(WAIT, || refusals().count >= 4), "{:?}", refusals());
     let mut other = Vec::new();
     valid.write(&mut other).unwrap();
     other[6] += 2;
     let mut stream = TcpStream::connect(fixture.address).unwrap();
     stream.write_all(&other).unwrap();
-    let started = Instant::now();
     let version = format!("unsupported protocol version {}; this node uses {VERSION}", VERSION + 1);
-    while fixture.two.refusals().last.is_none_or(|(_, why)| why != version) {
-        assert!(started.elapsed() < WAIT, "{:?}", fixture.two.refusals());
-        std::thread::yield_now();
-    }
+    let names_version = || refusals().last.is_some_and(|(_, why)| why == version);
+    assert!(holds_within(WAIT, names_version), "{:?}", refusals());
     fixture.assert_still_serving();
 }
 

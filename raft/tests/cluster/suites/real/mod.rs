@@ -31,7 +31,6 @@ use std::{
     io::Write,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
-    str::FromStr,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -40,6 +39,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog_effort::setting;
 use hardlog_raft::{Config, internal::sim::lab::Compaction};
 
 use self::processes::Processes;
@@ -116,7 +116,7 @@ impl Test {
         let mut stall = Duration::ZERO;
         let failed = catch_unwind(AssertUnwindSafe(|| {
             let settings = (config, self.compaction);
-            let seed = from_env("HARDLOG_SUITES_SEED").unwrap_or(0) + u64::from(attempt);
+            let seed = setting("HARDLOG_SUITES_SEED", 0) + u64::from(attempt);
             let started = Processes::start(self.size, settings, scale, seed);
             let mut servers = started.expect("the servers start");
             let watch = StallMonitor::start(servers.dir());
@@ -181,16 +181,12 @@ impl StallMonitor {
     }
 }
 
-fn from_env<T: FromStr>(name: &str) -> Option<T> {
-    env::var(name).ok()?.parse().ok()
-}
-
 #[test]
 #[ignore = "slow"]
 fn the_suites_pass_in_real_time() {
-    let scale = from_env("HARDLOG_SUITES_SCALE").unwrap_or(SCALE);
-    let parallel_runs = from_env("HARDLOG_SUITES_SIDE_BY_SIDE").unwrap_or(PARALLEL_RUNS);
-    let only: Option<String> = from_env("HARDLOG_SUITES_ONLY");
+    let scale = setting("HARDLOG_SUITES_SCALE", SCALE);
+    let parallel_runs = setting("HARDLOG_SUITES_SIDE_BY_SIDE", PARALLEL_RUNS);
+    let only = env::var("HARDLOG_SUITES_ONLY").ok();
     let selected = |test: &&Test| only.as_ref().is_none_or(|only| only == test.name);
     let waiting: VecDeque<Test> = TESTS.iter().filter(selected).copied().collect();
     assert!(!waiting.is_empty(), "no test has that name");

@@ -18,6 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use hardlog::fs::sim::Rng;
+use hardlog_effort::KillOnDrop;
 use hardlog_raft::{
     Config, NodeId,
     internal::sim::lab::Compaction,
@@ -91,7 +92,7 @@ impl Checker {
 
 /// A running server process and its control connection.
 struct Process {
-    child: Child,
+    _child: KillOnDrop,
     requests: TcpStream,
     answers: BufReader<TcpStream>,
 }
@@ -103,14 +104,6 @@ impl Process {
         let mut answer = String::new();
         self.answers.read_line(&mut answer).ok().filter(|len| *len > 0)?;
         Some(answer.trim_end().to_owned())
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // SIGKILL gives it no chance to write or sync anything.
-        self.child.kill().expect("a process of this test can be killed");
-        self.child.wait().expect("a process of this test ends");
     }
 }
 
@@ -241,8 +234,11 @@ impl Processes {
         let (checker, of_thread) = (self.checker.clone(), Arc::clone(&applied_log));
         thread::spawn(move || checker.read(reports, &of_thread));
         control.set_read_timeout(Some(START_TIMEOUT.max(RESPONSE_TIMEOUT)))?;
-        let mut process =
-            Process { child, requests: control.try_clone()?, answers: BufReader::new(control) };
+        let mut process = Process {
+            _child: KillOnDrop(child),
+            requests: control.try_clone()?,
+            answers: BufReader::new(control),
+        };
         let mut target = String::new();
         process.answers.read_line(&mut target)?;
         let target = target.trim_end().parse().map_err(|_| self.exit_error(server))?;

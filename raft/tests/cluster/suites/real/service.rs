@@ -10,12 +10,12 @@ use std::{
         Arc, Mutex, PoisonError,
         mpsc::{RecvTimeoutError, channel},
     },
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use hardlog::{Options, fs::sim::Rng};
+use hardlog_effort::{holds_within, poll};
 use hardlog_raft::{
     Command, Config, FrozenSnapshot, Handle, Node, NodeConfig, NodeId, ProposeError, StateMachine,
     trace::Tracer,
@@ -94,18 +94,12 @@ fn call(server: &Handle, number: u64) -> Result<u64, ProposeError> {
 
 /// Tries each server until the leader responds.
 fn ask(servers: &[Handle], number: u64) -> u64 {
-    let began = Instant::now();
-    while began.elapsed() < TIMEOUT {
-        for server in servers {
-            match call(server, number) {
-                Ok(answer) => return answer,
-                Err(ProposeError::NotLeader { .. }) => {}
-                Err(other) => panic!("{other}"),
-            }
-        }
-        thread::sleep(Duration::from_millis(10));
-    }
-    panic!("no leader was elected");
+    let answer = |server: &Handle| match call(server, number) {
+        Ok(answer) => Some(answer),
+        Err(ProposeError::NotLeader { .. }) => None,
+        Err(other) => panic!("{other}"),
+    };
+    poll(TIMEOUT, || servers.iter().find_map(answer)).expect("no leader was elected")
 }
 
 #[test]
@@ -129,11 +123,8 @@ fn test_server_client() {
         expected.push(number * 2);
     }
     for (id, results) in &results {
-        let began = Instant::now();
-        while *results.lock().unwrap_or_else(PoisonError::into_inner) != expected {
-            assert!(began.elapsed() < TIMEOUT, "server {id} has different results");
-            thread::sleep(Duration::from_millis(5));
-        }
+        let agrees = || *results.lock().unwrap_or_else(PoisonError::into_inner) == expected;
+        assert!(holds_within(TIMEOUT, agrees), "server {id} has different results");
     }
     for node in nodes {
         node.shutdown().expect("the node should shut down cleanly");

@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use hardlog_effort::holds_within;
+
 use super::*;
 use crate::{
     EntryId,
@@ -113,9 +115,6 @@ fn the_background_scrubber_finds_a_damaged_snapshot() {
     log_with_snapshot(&fs, options()).close().unwrap();
     fs.flip_bit(Dir::Snapshots, &file_name(), LATE_OFFSET, 0);
     let (log, _) = Log::open_on(Arc::new(fs), options().background(true)).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while log.damaged_snapshot().is_none() {
-        assert!(Instant::now() < deadline, "the scrubber did not read the snapshot");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    let is_found = holds_within(Duration::from_secs(60), || log.damaged_snapshot().is_some());
+    assert!(is_found, "the scrubber did not read the snapshot");
 }

@@ -1,0 +1,29 @@
+//! The programs that tests start.
+
+use std::{
+    env,
+    io::{self, Write},
+    process::Child,
+};
+
+/// A child process that does not outlive a failed test. On Unix it gets SIGKILL, and so has no chance
+/// to write or sync anything.
+#[derive(Debug)]
+pub struct KillOnDrop(pub Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Reports that a test is skipped for a missing program, bypassing the capture of its output.
+///
+/// # Panics
+/// If `HARDLOG_REQUIRE_PROGRAMS` is set.
+pub fn skipped(wanted: &str) {
+    assert!(env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none(), "missing: {wanted}");
+    let line = format!("SKIPPED: not installed: {wanted}\n");
+    io::stderr().write_all(line.as_bytes()).expect("write to standard error");
+}
