@@ -8,6 +8,7 @@
 use std::{
     any::Any,
     fmt, io,
+    mem::DropGuard,
     path::Path,
     sync::{
         Arc,
@@ -163,17 +164,6 @@ impl<T: ?Sized> Intercepted<T> {
     }
 }
 
-struct LockGuard {
-    _inner: Box<dyn Any + Send + Sync>,
-    hook: Hook,
-}
-
-impl Drop for LockGuard {
-    fn drop(&mut self) {
-        let _ = (self.hook.0)(Call::Other(CallKind::Unlock));
-    }
-}
-
 impl Fs for Intercepted {
     fn root(&self) -> &Path {
         self.inner.root()
@@ -222,7 +212,10 @@ impl Fs for Intercepted {
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
         let inner = self.pass(CallKind::Query)?.lock()?;
-        Ok(Box::new(LockGuard { _inner: inner, hook: self.hook.clone() }))
+        let hook = self.hook.clone();
+        Ok(Box::new(DropGuard::new(inner, move |_held| {
+            let _ = hook.0(Call::Other(CallKind::Unlock));
+        })))
     }
 
     fn lock_holder(&self) -> Option<String> {

@@ -12,7 +12,7 @@ use hardlog_kv::{
     resp::Reply,
 };
 
-use crate::harness::{StopAtEnd, TIMEOUT, TestCluster, has, info, printed, redis_cli, until};
+use crate::harness::{TIMEOUT, TestCluster, has, info, printed, redis_cli, stop_at_end, until};
 
 const KILLS: usize = 10;
 
@@ -74,7 +74,7 @@ fn ten_leaders_are_killed_and_every_acknowledged_write_is_on_every_node() {
         let redis = with_redis
             .then(|| scope.spawn(|| write_with_redis_cli(&addresses, &stop, &redis_done)));
         let own = scope.spawn(|| write_with_client(&addresses, &stop, &own_done));
-        let end = StopAtEnd(&stop);
+        let end = stop_at_end(&stop);
         for kill in 1..=KILLS {
             // The bound is low because throughput depends on the machine, especially with a process
             // per write.

@@ -9,7 +9,7 @@ use std::{
 
 use hardlog_kv::{client::Client, resp::Reply};
 
-use crate::harness::{StopAtEnd, TestCluster, until};
+use crate::harness::{TestCluster, stop_at_end, until};
 
 fn open(client: &mut Client) -> String {
     match client.call(&["SESSION", "OPEN"]).unwrap() {
@@ -87,7 +87,7 @@ fn a_counter_in_sessions_is_exact_while_leaders_are_killed() {
     let total: u64 = std::thread::scope(|scope| {
         let patience = crate::harness::TIMEOUT;
         let counting: Vec<_> = (0..3).map(|_| scope.spawn(move || count(patience))).collect();
-        let end = StopAtEnd(&stop);
+        let end = stop_at_end(&stop);
         for kill in 1..=3 {
             std::thread::sleep(Duration::from_millis(300));
             until("increments", || (done.load(Ordering::Relaxed) > 10 * kill).then_some(()));

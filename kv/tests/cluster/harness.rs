@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io::Write,
+    mem::DropGuard,
     net::SocketAddr,
     path::Path,
     process::{Command, Output, Stdio},
@@ -130,12 +131,8 @@ impl TestCluster {
 }
 
 /// Stops client threads on drop, even if the test fails.
-pub(crate) struct StopAtEnd<'a>(pub(crate) &'a AtomicBool);
-
-impl Drop for StopAtEnd<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+pub(crate) fn stop_at_end(stop: &AtomicBool) -> impl Drop {
+    DropGuard::new(stop, |stop| stop.store(true, Ordering::Relaxed))
 }
 
 /// Sends an idempotent write, retrying while its outcome is unknown. On a busy machine, the leader

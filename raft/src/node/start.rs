@@ -4,6 +4,7 @@
 use std::{
     collections::hash_map::RandomState,
     hash::BuildHasher,
+    mem::DropGuard,
     net::TcpListener,
     sync::{
         Arc, Mutex, PoisonError,
@@ -32,7 +33,6 @@ use crate::{
     core::{Core, Identity, Membership},
     driver::{Driver, DriverParts},
     error::Error,
-    inbox::Inbox,
     metrics::RoleGauges,
     rollback::{CounterConfig, RollbackCounters},
     snapshot_transfer::{SnapshotTransferWorker, TransferSender},
@@ -398,7 +398,11 @@ impl NodeContext {
 
     /// Starts a worker thread. A panic in it stops the node.
     fn spawn(&self, name: &'static str, work: impl FnOnce() + Send + 'static) -> Result<(), Error> {
-        let reporter = PanicReporter { name, inbox: Arc::clone(&self.handle.inbox) };
+        let reporter = DropGuard::new(Arc::clone(&self.handle.inbox), move |inbox| {
+            if thread::panicking() {
+                inbox.report(Report::Failed(Error::Panicked(name)));
+            }
+        });
         let run = move || {
             let _reporter = reporter;
             work();
@@ -495,19 +499,5 @@ impl Drop for Exit {
         self.0.status_cell.update(Status::leave_raft);
         self.0.inbox.close();
         self.0.leaders.stop();
-    }
-}
-
-/// Reports a worker thread's panic to the Raft thread.
-struct PanicReporter {
-    name: &'static str,
-    inbox: Arc<Inbox>,
-}
-
-impl Drop for PanicReporter {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            self.inbox.report(Report::Failed(Error::Panicked(self.name)));
-        }
     }
 }

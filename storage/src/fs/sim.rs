@@ -53,6 +53,7 @@ mod variants;
 use std::{
     any::Any,
     fmt, io,
+    mem::DropGuard,
     path::Path,
     sync::{Arc, Mutex, MutexGuard},
     thread::{self, ThreadId},
@@ -308,7 +309,9 @@ impl SimFs {
             result
         };
         if let Some(hook) = hook.as_mut().and_then(|hook| hook.as_mut()) {
-            let _guard = HookGuard::enter(&self.shared.hook_thread, me);
+            *lock_unpoisoned(&self.shared.hook_thread) = Some(me);
+            // The mark is cleared even if the hook panics.
+            let _mark = DropGuard::new(&self.shared.hook_thread, |it| *lock_unpoisoned(it) = None);
             hook(self, &step);
         }
         result
@@ -417,7 +420,7 @@ impl Fs for SimFs {
             state.is_locked = true;
             Ok(())
         })?;
-        Ok(Box::new(SimLock(self.clone())))
+        Ok(Box::new(DropGuard::new(self.clone(), |fs| fs.state().is_locked = false)))
     }
 
     fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
@@ -460,31 +463,6 @@ impl Fs for SimFs {
 
     fn wait(&self, pause: Duration) {
         self.state().clock += pause.as_secs();
-    }
-}
-
-/// The lock of a simulated disk, held until dropped.
-struct SimLock(SimFs);
-
-impl Drop for SimLock {
-    fn drop(&mut self) {
-        self.0.state().is_locked = false;
-    }
-}
-
-/// Marks a thread as running the hook. The mark is cleared on drop, even after a panic.
-struct HookGuard<'a>(&'a Mutex<Option<ThreadId>>);
-
-impl<'a> HookGuard<'a> {
-    fn enter(slot: &'a Mutex<Option<ThreadId>>, me: ThreadId) -> Self {
-        *lock_unpoisoned(slot) = Some(me);
-        Self(slot)
-    }
-}
-
-impl Drop for HookGuard<'_> {
-    fn drop(&mut self) {
-        *lock_unpoisoned(self.0) = None;
     }
 }
 

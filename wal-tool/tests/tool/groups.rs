@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
+    mem::DropGuard,
     path::Path,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
@@ -176,14 +177,6 @@ fn a_single_segment_of_a_multi_group_directory_can_be_inspected() {
     assert!(text(&got.stdout).contains("set key-300 "), "{got:?}");
 }
 
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Segments are created and deleted while the tool reads the directory.
 #[test]
 fn a_busy_directory_is_never_reported_as_damaged() {
@@ -194,7 +187,7 @@ fn a_busy_directory_is_never_reported_as_damaged() {
     let (next_index, should_stop) = (AtomicU64::new(1), AtomicBool::new(false));
     thread::scope(|scope| {
         // Also stops the writer after a panic, which the scope would otherwise never report.
-        let _stop = SetOnDrop(&should_stop);
+        let _stop = DropGuard::new(&should_stop, |it| it.store(true, Ordering::Relaxed));
         let writer = scope.spawn(|| {
             while !should_stop.load(Ordering::Relaxed) {
                 let next = next_index.fetch_add(1, Ordering::Relaxed);

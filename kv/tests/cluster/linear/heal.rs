@@ -17,11 +17,11 @@ use hardlog::{
         layout::{segment_name, snapshot_name},
     },
 };
-use hardlog_effort::files::flip;
+use hardlog_effort::{files::flip, setting};
 use hardlog_kv::{client::Connection, resp::Reply};
 
-use super::{Workers, equal_states, option};
-use crate::harness::{StopAtEnd, TestCluster, info, until, write_with_retry};
+use super::{Workers, equal_states};
+use crate::harness::{TestCluster, info, stop_at_end, until, write_with_retry};
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -140,7 +140,7 @@ fn await_healthy(cluster: &TestCluster) {
 
 #[test]
 fn corruption_on_any_node_is_repaired_without_violating_linearizability() {
-    let (rounds, seed) = (option("HARDLOG_HEAL_ROUNDS", 1), option("HARDLOG_SEED", 1));
+    let (rounds, seed) = (setting("HARDLOG_HEAL_ROUNDS", 1), setting("HARDLOG_SEED", 1));
     let mut cluster = TestCluster::start_with(&["--tick=20", "--segment=4"]);
     fill(&cluster);
     let (addresses, stop) = (cluster.nodes.addresses(), AtomicBool::new(false));
@@ -148,7 +148,7 @@ fn corruption_on_any_node_is_repaired_without_violating_linearizability() {
     let mut rng = Rng::new(seed);
     std::thread::scope(|scope| {
         workers.begin(scope);
-        let end = StopAtEnd(&stop);
+        let end = stop_at_end(&stop);
         for _ in 0..rounds {
             for (kind, id) in KINDS.into_iter().flat_map(|kind| (1..=3).map(move |id| (kind, id))) {
                 cluster.nodes.kill(id).unwrap();

@@ -14,6 +14,7 @@ mod heal;
 mod model;
 
 use std::{
+    mem::DropGuard,
     sync::atomic::AtomicBool,
     time::{Duration, Instant},
 };
@@ -31,7 +32,7 @@ use self::{
     faults::Faults,
     model::{History, Op, Operation, Outcome},
 };
-use crate::harness::{StopAtEnd, TIMEOUT, TestCluster, info, temp_dir, until, write_with_retry};
+use crate::harness::{TIMEOUT, TestCluster, info, stop_at_end, temp_dir, until, write_with_retry};
 
 /// The default duration in seconds.
 const SECONDS: u64 = 12;
@@ -86,7 +87,7 @@ fn histories_are_linearizable_under_kills_pauses_and_partitions() {
     std::thread::scope(|scope| {
         workers.begin(scope);
         // The guard stops the clients even if fault injection panics.
-        let end = StopAtEnd(&stop);
+        let end = stop_at_end(&stop);
         while Instant::now() < deadline
             || (!is_enough(workers.done(), &faults) && deadline.elapsed() < TIMEOUT)
         {
@@ -140,7 +141,8 @@ fn read_at_a_deposed_leader(cluster: &TestCluster, proxy: &Proxy, key: &str) -> 
     assert_eq!(waiting.call(&["PING"]).unwrap(), Reply::Simple("PONG".into()));
     proxy.set_around(old, true, true, Rule::Hold);
     cluster.signal(old, "-STOP");
-    let go_on = ResumeOnDrop(cluster, old);
+    // Resumes the node even if the test fails.
+    let go_on = DropGuard::new(old, |id| cluster.signal(id, "-CONT"));
     let others: Vec<_> = (1..=3).filter(|id| *id != old).collect();
     let new = until("a new leader", || {
         let leads = |id| {
@@ -171,15 +173,6 @@ fn read_at_a_deposed_leader(cluster: &TestCluster, proxy: &Proxy, key: &str) -> 
     proxy.heal();
     cluster.settle();
     history
-}
-
-/// Resumes a paused node on drop, even if the test fails.
-struct ResumeOnDrop<'a>(&'a TestCluster, u64);
-
-impl Drop for ResumeOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.signal(self.1, "-CONT");
-    }
 }
 
 #[test]
