@@ -32,8 +32,7 @@ mod tests;
 mod torn_tail;
 
 use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap},
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -47,7 +46,7 @@ use hardlog::{
 
 pub(super) use self::host::Host;
 use self::{
-    events::{Event, Scheduled, Sent},
+    events::{Event, Sent},
     limits::Resends,
 };
 use super::{
@@ -216,7 +215,8 @@ pub(super) struct SimCluster {
     /// Each leader's latest request with entries to each follower.
     resends: BTreeMap<(NodeId, NodeId), Resends>,
     state_machine_factory: StateMachineFactory,
-    queue: BinaryHeap<Reverse<Scheduled>>,
+    /// The events by their time. Simultaneous ones run in the order in which they were scheduled.
+    queue: BTreeMap<(Micros, u64), Event>,
     scheduled_count: u64,
     now: Micros,
     clock: Arc<AtomicU64>,
@@ -247,7 +247,7 @@ impl SimCluster {
             is_forked: false,
             resends: BTreeMap::new(),
             state_machine_factory,
-            queue: BinaryHeap::new(),
+            queue: BTreeMap::new(),
             scheduled_count: 0,
             now: 0,
             clock: Arc::default(),
@@ -276,14 +276,12 @@ impl SimCluster {
 
     /// Runs all events that are due by `until`, or stops at the first rule violation.
     pub(super) fn run_until(&mut self, until: Micros) {
-        while self.violation.is_none() {
-            match self.queue.peek() {
-                Some(Reverse(next)) if next.at <= until => {}
-                _ => break,
-            }
-            let Some(Reverse(next)) = self.queue.pop() else { break };
-            self.set_time(next.at);
-            self.dispatch(next.event);
+        while self.violation.is_none()
+            && let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= until)
+        {
+            let ((at, _), event) = next.remove_entry();
+            self.set_time(at);
+            self.dispatch(event);
         }
         self.set_time(until);
     }
@@ -296,7 +294,7 @@ impl SimCluster {
 
     fn schedule(&mut self, at: Micros, event: Event) {
         self.scheduled_count += 1;
-        self.queue.push(Reverse(Scheduled { at, number: self.scheduled_count, event }));
+        self.queue.insert((at, self.scheduled_count), event);
     }
 
     /// Returns whether the rules that compare nodes apply to this one.

@@ -20,7 +20,6 @@ use bytes::Bytes;
 use hardlog::{Index, Term};
 
 pub use self::journal::Applied;
-// The released names of these modules.
 use self::journal::{Journal, SharedApplied};
 use super::{
     cluster::{Setting, SimCluster, StateMachineFactory},
@@ -44,7 +43,6 @@ pub struct Lab {
     cluster: SimCluster,
     /// The commands that each server applied. Empty if the test supplies its own state machine.
     applied_by_node: Arc<Mutex<BTreeMap<NodeId, SharedApplied>>>,
-    applied_anywhere: SharedApplied,
     /// Whether the membership has changed, so that command indexes may have gaps.
     gaps: Arc<AtomicBool>,
     unreliable: bool,
@@ -84,15 +82,16 @@ impl Lab {
         let applied_by_node = Arc::<Mutex<BTreeMap<NodeId, SharedApplied>>>::default();
         let (all, applied_anywhere) = (Arc::clone(&applied_by_node), SharedApplied::default());
         let gaps = Arc::<AtomicBool>::default();
-        let shared = (Arc::clone(&applied_anywhere), Arc::clone(&gaps));
+        let shared_gaps = Arc::clone(&gaps);
         let state_machine_factory = Box::new(move |id| {
             let applied = SharedApplied::default();
             lock(&all).insert(id, Arc::clone(&applied));
-            let (applied_anywhere, gaps) = (Arc::clone(&shared.0), Arc::clone(&shared.1));
+            let (applied_anywhere, gaps) =
+                (Arc::clone(&applied_anywhere), Arc::clone(&shared_gaps));
             Box::new(Journal { applied, applied_anywhere, gaps }) as Box<dyn StateMachine>
         });
         let lab = Self::with_service(size, config, compaction, seed, state_machine_factory);
-        Self { applied_by_node, applied_anywhere, gaps, ..lab }
+        Self { applied_by_node, gaps, ..lab }
     }
 
     /// Like [`Self::new`], with a custom state machine. The methods that report applied commands
@@ -117,7 +116,6 @@ impl Lab {
         Self {
             cluster: SimCluster::new(setting, seed, state_machine_factory),
             applied_by_node: Arc::default(),
-            applied_anywhere: SharedApplied::default(),
             gaps: Arc::default(),
             unreliable: false,
             reordering: false,
@@ -400,12 +398,6 @@ impl Lab {
         let last =
             applied_by_node.get(&id(server)).and_then(|s| lock(s).keys().next_back().copied());
         last.unwrap_or(0)
-    }
-
-    /// Returns all commands that any server has applied.
-    #[must_use]
-    pub fn all_applied(&self) -> Applied {
-        lock(&self.applied_anywhere).clone()
     }
 
     /// Returns the files on each server's disk, including unsynced writes.

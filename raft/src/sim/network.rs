@@ -77,7 +77,8 @@ pub(super) struct Network {
 }
 
 /// Returns whether a message is a reply.
-pub(super) fn is_reply(body: &Body) -> bool {
+#[must_use]
+pub fn is_reply(body: &Body) -> bool {
     matches!(
         body,
         Body::PreVoteReply { .. }

@@ -1,14 +1,11 @@
 //! The events of a simulated cluster, and their effects.
 
-use std::cmp::Ordering;
-
 use super::{Host, SimCluster};
 use crate::{
     core::PeerState,
     message::{HandoverNotice, Message, NodeId},
     repair::{RepairRequest, RepairResponse},
     sim::{
-        Micros,
         network::chance,
         process::{NodeProcess, ProcessId, Worker},
     },
@@ -46,34 +43,6 @@ pub(super) enum Event {
 pub(in crate::sim) struct Sent {
     pub(in crate::sim) number: u64,
     pub(in crate::sim) generation: u64,
-}
-
-/// An event and its time. Simultaneous events run in the order in which they were scheduled.
-#[derive(Debug)]
-pub(super) struct Scheduled {
-    pub(super) at: Micros,
-    pub(super) number: u64,
-    pub(super) event: Event,
-}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl Eq for Scheduled {}
-
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Self) -> Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
-    }
 }
 
 impl SimCluster {

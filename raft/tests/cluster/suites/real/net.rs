@@ -9,8 +9,7 @@
 //! on a connection stay in order, except that reordering lets others overtake delayed replies.
 
 use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -22,7 +21,7 @@ use hardlog::fs::sim::Rng;
 use hardlog_raft::{
     NodeId,
     core::{Body, Message},
-    internal::PassingHello,
+    internal::{PassingHello, sim::network::is_reply},
     transport::{Bincode, Codec},
 };
 
@@ -61,7 +60,8 @@ struct State {
     targets: BTreeMap<NodeId, SocketAddr>,
     traffic: Traffic,
     rng: Rng,
-    late: BinaryHeap<Reverse<DelayedMessage>>,
+    /// The delayed messages, by their time and sequence number.
+    late: BTreeMap<(Instant, u64), DelayedMessage>,
     closed: bool,
 }
 
@@ -69,31 +69,9 @@ type Sink = Arc<Mutex<TcpStream>>;
 
 /// A delayed message.
 struct DelayedMessage {
-    at: Instant,
-    number: u64,
     link: (NodeId, NodeId),
     frame: Vec<u8>,
     to: Sink,
-}
-
-impl PartialEq for DelayedMessage {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-
-impl Eq for DelayedMessage {}
-
-impl PartialOrd for DelayedMessage {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for DelayedMessage {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
-    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -111,7 +89,7 @@ impl Net {
             targets: BTreeMap::new(),
             traffic: Traffic::default(),
             rng: Rng::new(seed),
-            late: BinaryHeap::new(),
+            late: BTreeMap::new(),
             closed: false,
         };
         let (state, changed) = (Mutex::new(state), Condvar::new());
@@ -218,17 +196,6 @@ impl State {
     }
 }
 
-fn is_reply(body: &Body) -> bool {
-    matches!(
-        body,
-        Body::PreVoteReply { .. }
-            | Body::VoteReply { .. }
-            | Body::AppendReply(_)
-            | Body::HeartbeatReply { .. }
-            | Body::SnapshotReply { .. }
-    )
-}
-
 fn number(bytes: &[u8]) -> NodeId {
     bytes.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
@@ -308,13 +275,7 @@ impl Shared {
             }
             // The byte count grows with each message, so it serves as a sequence number.
             let number = state.traffic.bytes;
-            state.late.push(Reverse(DelayedMessage {
-                at,
-                number,
-                link,
-                frame,
-                to: Arc::clone(sink),
-            }));
+            state.late.insert((at, number), DelayedMessage { link, frame, to: Arc::clone(sink) });
             self.changed.notify_all();
         }
     }
@@ -324,8 +285,8 @@ impl Shared {
         let mut state = lock(&self.state);
         while !state.closed {
             let now = Instant::now();
-            let wait = match state.late.peek() {
-                Some(Reverse(next)) => next.at.saturating_duration_since(now),
+            let wait = match state.late.keys().next() {
+                Some((at, _)) => at.saturating_duration_since(now),
                 None => Duration::from_secs(1),
             };
             if !wait.is_zero() {
@@ -333,7 +294,7 @@ impl Shared {
                 state = waited.unwrap_or_else(PoisonError::into_inner).0;
                 continue;
             }
-            if let Some(Reverse(late)) = state.late.pop()
+            if let Some((_, late)) = state.late.pop_first()
                 && state.is_link_up(late.link)
             {
                 drop(state);
