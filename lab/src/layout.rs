@@ -6,7 +6,8 @@
 //!            │ term 1              │                     │
 //! ```
 
-use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+use textwrap::WordSplitter;
+use unicode_width::UnicodeWidthStr;
 
 use crate::{
     paint::{self, Depth, Rgb},
@@ -109,38 +110,9 @@ fn right(text: &str, width: usize) -> String {
 /// Wraps `text` to `width` columns. Breaks at spaces, or within a word that is too wide. Always
 /// returns at least one line.
 pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    let mut used = 0;
-    for word in text.split(' ').filter(|word| !word.is_empty()) {
-        let wide = word.width();
-        let space = usize::from(used > 0);
-        if used + space + wide <= width {
-            push(&mut lines, if space > 0 { " " } else { "" });
-            push(&mut lines, word);
-            used += space + wide;
-            continue;
-        }
-        if used > 0 {
-            lines.push(String::new());
-            used = 0;
-        }
-        for c in word.chars() {
-            let wide = c.width().unwrap_or(0);
-            if used + wide > width && used > 0 {
-                lines.push(String::new());
-                used = 0;
-            }
-            push(&mut lines, c.encode_utf8(&mut [0; 4]));
-            used += wide;
-        }
-    }
-    lines
-}
-
-fn push(lines: &mut [String], text: &str) {
-    if let Some(line) = lines.last_mut() {
-        line.push_str(text);
-    }
+    let words: Vec<_> = text.split(' ').filter(|word| !word.is_empty()).collect();
+    let options = textwrap::Options::new(width).word_splitter(WordSplitter::NoHyphenation);
+    textwrap::wrap(&words.join(" "), options).into_iter().map(String::from).collect()
 }
 
 #[cfg(test)]

@@ -1,33 +1,9 @@
 //! Measures the heap and the reads of the whole process, so that helper threads count too.
 
-use std::{
-    alloc::{GlobalAlloc, Layout, System},
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
-};
-
-static USED: AtomicUsize = AtomicUsize::new(0);
-static PEAK: AtomicUsize = AtomicUsize::new(0);
+use peak_alloc::PeakAlloc;
 
 #[global_allocator]
-static ALLOCATOR: PeakAllocator = PeakAllocator;
-
-struct PeakAllocator;
-
-#[expect(unsafe_code, reason = "an allocator cannot be written without it")]
-// SAFETY: each method passes its arguments to `System`, and neither allocates nor panics itself.
-unsafe impl GlobalAlloc for PeakAllocator {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        PEAK.fetch_max(USED.fetch_add(layout.size(), Relaxed).wrapping_add(layout.size()), Relaxed);
-        // SAFETY: the caller upholds the same contract.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        USED.fetch_sub(layout.size(), Relaxed);
-        // SAFETY: the caller upholds the same contract, and `block` came from `System`.
-        unsafe { System.dealloc(block, layout) }
-    }
-}
+static HEAP: PeakAlloc = PeakAlloc;
 
 /// What an operation takes, or may take.
 #[derive(Clone, Copy, Debug)]
@@ -40,10 +16,10 @@ pub(crate) struct Cost {
 
 pub(crate) fn measure<T>(work: impl FnOnce() -> T) -> (T, Cost) {
     let [calls, bytes] = reads();
-    let used = USED.load(Relaxed);
-    PEAK.store(used, Relaxed);
+    let used = HEAP.current_usage();
+    HEAP.reset_peak_usage();
     let result = work();
-    let heap = (PEAK.load(Relaxed) - used) as u64;
+    let heap = HEAP.peak_usage().saturating_sub(used) as u64;
     let [all_calls, all_bytes] = reads();
     (result, Cost { heap, read_calls: all_calls - calls, read_bytes: all_bytes - bytes })
 }

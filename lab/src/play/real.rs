@@ -39,6 +39,7 @@ use hardlog_kv::{
 };
 use hardlog_raft::trace::{EventKind, Header, Recording, Role, Tracer};
 use rustix::process::{Signal, kill_process};
+use tempfile::TempDir;
 
 pub(super) use self::guard::Guard;
 use self::traces::TraceTail;
@@ -123,19 +124,9 @@ impl DataDir {
             fs::create_dir_all(path)?;
             return Ok(Self { path: path.clone(), temporary: false, guard });
         }
-        let name = format!("raft-lab-{}", std::process::id());
-        for number in 0.. {
-            let path = env::temp_dir().join(format!("{name}-{number}"));
-            match fs::create_dir(&path) {
-                Ok(()) => {
-                    guard.directory(Some(path.clone()));
-                    return Ok(Self { path, temporary: true, guard });
-                }
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Err(io::ErrorKind::AlreadyExists.into())
+        let path = TempDir::with_prefix(format!("raft-lab-{}-", std::process::id()))?.keep();
+        guard.directory(Some(path.clone()));
+        Ok(Self { path, temporary: true, guard })
     }
 
     /// Creates a new `traces-N` directory for this run of the cluster.

@@ -64,7 +64,8 @@ impl Header {
 }
 
 /// The error for a trace with an unsupported version. It contains the error message.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct Refused(pub String);
 
 /// A parser for one file. Pass it the file's lines in order.

@@ -24,7 +24,6 @@ pub mod row;
 
 use std::{
     ffi::OsStr,
-    fmt,
     fs::File,
     io::{self, BufWriter, Write},
     path::{Path, PathBuf},
@@ -75,36 +74,15 @@ impl Ask {
 }
 
 /// An error while rendering a page.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Reading the trace or writing the page failed.
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
     /// The trace has an unsupported version.
-    Refused(Refused),
+    #[error(transparent)]
+    Refused(#[from] Refused),
 }
-
-impl From<io::Error> for Error {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<Refused> for Error {
-    fn from(refused: Refused) -> Self {
-        Self::Refused(refused)
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Refused(Refused(why)) => f.write_str(why),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// Renders the file `trace` to `timeline.html` in the same directory, replacing any existing page.
 /// Returns the path of the page.

@@ -2,7 +2,7 @@
 //!
 //! Each is a kind byte, then little-endian integers, then any data.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// A command for a state machine that is wrapped in [`Sessions`](super::Sessions).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,7 +154,5 @@ fn split(bytes: &Bytes) -> Result<(u8, Bytes), WireError> {
 }
 
 fn number(bytes: &mut Bytes) -> Result<u64, WireError> {
-    let number = bytes.first_chunk().map(|chunk| u64::from_le_bytes(*chunk)).ok_or(WireError)?;
-    *bytes = bytes.slice(8..);
-    Ok(number)
+    bytes.try_get_u64_le().map_err(|_| WireError)
 }

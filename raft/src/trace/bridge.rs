@@ -158,11 +158,8 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use serde_json::{Map, Value};
-    use tracing::{
-        Metadata, Subscriber,
-        field::{Field, Visit},
-        span,
-    };
+    use tracing::field::{Field, Visit};
+    use tracing_subscriber::{Layer, Registry, layer::Context};
 
     use crate::trace::{Reader, Tracer};
 
@@ -183,22 +180,15 @@ mod tests {
         }
     }
 
-    impl Subscriber for Recorder {
-        fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-            metadata.target() == "hardlog::trace"
-        }
-        fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-            span::Id::from_u64(1)
-        }
-        fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-        fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-        fn event(&self, event: &tracing::Event<'_>) {
+    impl Layer<Registry> for Recorder {
+        fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, Registry>) {
+            if event.metadata().target() != "hardlog::trace" {
+                return;
+            }
             let mut fields = Fields(Map::new());
             event.record(&mut fields);
             self.0.lock().unwrap().push(fields.0);
         }
-        fn enter(&self, _: &span::Id) {}
-        fn exit(&self, _: &span::Id) {}
     }
 
     #[test]
@@ -207,13 +197,16 @@ mod tests {
         lines.remove(1); // The second header.
         let text = lines.iter().map(|line| format!("{line}\n")).collect::<String>();
         let recorder = Recorder::default();
-        tracing::subscriber::with_default(recorder.clone(), || {
-            let tracer = Tracer::to_tracing();
-            for event in Reader::new(text.as_bytes()).unwrap() {
-                let event = event.unwrap();
-                tracer.note(event.node, || event.what);
-            }
-        });
+        tracing::subscriber::with_default(
+            recorder.clone().with_subscriber(Registry::default()),
+            || {
+                let tracer = Tracer::to_tracing();
+                for event in Reader::new(text.as_bytes()).unwrap() {
+                    let event = event.unwrap();
+                    tracer.note(event.node, || event.what);
+                }
+            },
+        );
         let seen = recorder.0.lock().unwrap();
         assert_eq!(seen.len(), lines.len() - 1);
         for (seen, line) in seen.iter().zip(&lines[1..]) {

@@ -5,6 +5,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use tracing_subscriber::{Layer, Registry, layer::Context};
+
 /// Counts the messages of one level.
 #[derive(Clone)]
 pub(crate) struct EventCounter {
@@ -21,8 +23,8 @@ impl EventCounter {
     pub(crate) fn observe(&self, run: impl FnOnce()) {
         // With only one dispatcher, `tracing` would decide whether a callsite is enabled on the
         // first thread that reaches it, which may belong to another test.
-        let _another = tracing::Dispatch::new(Self::new(self.level));
-        tracing::subscriber::with_default(self.clone(), run);
+        let _another = tracing::Dispatch::new(Registry::default());
+        tracing::subscriber::with_default(self.clone().with_subscriber(Registry::default()), run);
     }
 
     /// Returns the count and resets it.
@@ -31,25 +33,9 @@ impl EventCounter {
     }
 }
 
-impl tracing::Subscriber for EventCounter {
-    fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
-        true
-    }
-
-    fn new_span(&self, _: &tracing::span::Attributes<'_>) -> tracing::span::Id {
-        tracing::span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}
-
-    fn record_follows_from(&self, _: &tracing::span::Id, _: &tracing::span::Id) {}
-
-    fn event(&self, event: &tracing::Event<'_>) {
+impl Layer<Registry> for EventCounter {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, Registry>) {
         let is_counted = *event.metadata().level() == self.level;
         self.count.fetch_add(u64::from(is_counted), Ordering::Relaxed);
     }
-
-    fn enter(&self, _: &tracing::span::Id) {}
-
-    fn exit(&self, _: &tracing::span::Id) {}
 }

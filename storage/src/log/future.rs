@@ -75,8 +75,7 @@ mod tests {
     use std::{
         pin::pin,
         sync::Arc,
-        task::{Context, Poll, Wake, Waker},
-        thread::{self, Thread},
+        task::{Context, Poll, Waker},
     };
 
     use crate::{
@@ -84,32 +83,12 @@ mod tests {
         fs::sim::{Model, Rng, SimFs},
     };
 
-    struct Unpark(Thread);
-
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-
-    /// Runs one future to completion on the current thread.
-    fn block_on<T>(future: impl Future<Output = T>) -> T {
-        let waker = Waker::from(Arc::new(Unpark(thread::current())));
-        let mut future = pin!(future);
-        loop {
-            match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-                Poll::Ready(value) => return value,
-                Poll::Pending => thread::park(),
-            }
-        }
-    }
-
     #[test]
     fn a_write_that_is_awaited_survives_a_power_cut() {
         let fs = SimFs::new(1);
         let mut log = Log::create_on(Arc::new(fs.clone()), Options::new()).unwrap();
         let ticket = log.append(&[Entry::new(1, 1, "kept")]).unwrap();
-        block_on(log.syncer().wait_async(ticket)).unwrap();
+        pollster::block_on(log.syncer().wait_async(ticket)).unwrap();
         assert!(log.durable() >= ticket);
         for image in fs.crash_images(Model::Strict, 20, &mut Rng::new(1)) {
             let (after, _) = Log::open_on(Arc::new(image.fs), Options::new()).unwrap();

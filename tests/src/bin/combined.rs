@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::Parser;
 use hardlog_tests::{
     Check,
     combined::{
@@ -18,51 +19,37 @@ use hardlog_tests::{
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-const USAGE: &str = "\
-usage: combined [--from SEED] [--count N] [--seconds N] [--mode MODE] [--threads-every N]
-                [--backups | --damage | --admission] [--verbose]
-  --from SEED        the first seed (default 0)
-  --count N          stop after N seeds (default 1000, or no limit with --seconds)
-  --seconds N        stop after N seconds
-  --mode MODE        plain, compressed, encrypted or encrypted-compressed
-                     (default: each seed uses the next of these)
-  --threads-every N  also run each Nth seed with real threads in a temporary directory
-  --backups          make about every tenth simulated step a concurrent backup
-  --damage           make about every eighth simulated step a corruption
-  --admission        check when writes wait or fail, on a volume of `space_needed`
-  --verbose          print each simulated step";
-
-type Simulation = fn(u64, Mode, bool) -> Check<Coverage>;
-
-#[derive(Default)]
+/// Runs the combined test for a range of seeds or for a given time.
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Args {
+    /// The first seed.
+    #[arg(long, value_name = "SEED", default_value_t = 0)]
     from: u64,
+    /// Stop after this many seeds (default: 1000, or no limit with --seconds).
+    #[arg(long)]
     count: Option<u64>,
+    /// Stop after this many seconds.
+    #[arg(long)]
     seconds: Option<u64>,
+    /// plain, compressed, encrypted or encrypted-compressed (default: each seed uses the next).
+    #[arg(long)]
     mode: Option<Mode>,
+    /// Also run each Nth seed with real threads in a temporary directory.
+    #[arg(long, value_name = "N")]
     threads_every: Option<u64>,
-    simulate: Option<Simulation>,
+    /// Make about every tenth simulated step a concurrent backup.
+    #[arg(long, group = "simulation")]
+    backups: bool,
+    /// Make about every eighth simulated step a corruption.
+    #[arg(long, group = "simulation")]
+    damage: bool,
+    /// Check when writes wait or fail, on a volume of `space_needed`.
+    #[arg(long, group = "simulation")]
+    admission: bool,
+    /// Print each simulated step.
+    #[arg(long)]
     verbose: bool,
-}
-
-fn parse() -> Option<Args> {
-    let (mut args, mut words) = (Args::default(), std::env::args().skip(1));
-    while let Some(word) = words.next() {
-        let mut number = || words.next()?.parse::<u64>().ok();
-        match word.as_str() {
-            "--from" => args.from = number()?,
-            "--count" => args.count = Some(number()?),
-            "--seconds" => args.seconds = Some(number()?),
-            "--threads-every" => args.threads_every = Some(number()?),
-            "--mode" => args.mode = Some(words.next()?.parse().ok()?),
-            "--backups" => args.simulate = Some(simulate_backups),
-            "--damage" => args.simulate = Some(simulate_damage),
-            "--admission" => args.simulate = Some(|seed, _, _| simulate_admission(seed)),
-            "--verbose" => args.verbose = true,
-            _ => return None,
-        }
-    }
-    Some(args)
 }
 
 fn run_in_temporary_directory(seed: u64, mode: Mode) -> Check<Coverage> {
@@ -71,14 +58,16 @@ fn run_in_temporary_directory(seed: u64, mode: Mode) -> Check<Coverage> {
 }
 
 fn main() -> io::Result<ExitCode> {
-    let Some(args) = parse() else {
-        eprintln!("{USAGE}");
-        return Ok(ExitCode::from(2));
-    };
+    let args = Args::parse();
     let count = args.count.unwrap_or(if args.seconds.is_some() { u64::MAX } else { 1000 });
     let (started, limit) =
         (Instant::now(), args.seconds.map_or(Duration::MAX, Duration::from_secs));
-    let simulate = args.simulate.unwrap_or(simulate);
+    let simulate: fn(u64, Mode, bool) -> Check<Coverage> = match args {
+        Args { backups: true, .. } => simulate_backups,
+        Args { damage: true, .. } => simulate_damage,
+        Args { admission: true, .. } => |seed, _, _| simulate_admission(seed),
+        _ => simulate,
+    };
     let (mut out, mut coverage) = (io::stdout(), Coverage::new());
     coverage.extend(Tolerance::ALL.iter().map(|tolerance| (tolerance.event(), 0)));
     let (mut passed, mut failed, mut end) = (0, 0, args.from);

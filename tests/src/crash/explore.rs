@@ -13,12 +13,14 @@
 use std::{
     collections::{BTreeMap, HashSet},
     hash::{DefaultHasher, Hash, Hasher},
+    str::ParseBoolError,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
 };
 
+use clap::ArgAction;
 use hardlog::{
     Entry, Error, Log, RecoveryReport,
     error::Reason,
@@ -47,39 +49,66 @@ use crate::{
 const ABRIDGED_STRIDE: u64 = 7;
 
 /// Selects the engine configuration and the crash states to check.
-#[derive(Clone, Debug)]
+/// The `campaign` program has a flag for most fields. Those that a search chooses for each history
+/// require `--history`.
+#[derive(Clone, Debug, clap::Args)]
+#[command(about = None, long_about = None)]
 pub struct Opts {
     /// Which unsynced directory changes can survive a power cut.
+    #[arg(long = "journal", action = ArgAction::SetTrue, value_parser = model, requires = "history")]
     pub model: Model,
     /// The maximum number of states per call. If there are more, they are sampled.
+    #[arg(long, default_value_t = Opts::default().limit, requires = "history")]
     pub limit: usize,
     /// The number of states with a corrupt sector per call.
+    #[arg(long = "rot", default_value_t = 0, requires = "history")]
     pub corrupt_states: usize,
     /// Whether to check SIGKILL and power cuts during recovery.
+    #[arg(long, requires = "history")]
     pub nested: bool,
     /// Whether to check every operation, or only the last.
+    #[arg(skip)]
     pub check_every_op: bool,
     /// Whether to leave out the log's creation, and most of the power cuts during a recovery. Every
     /// remaining state is also checked without this option.
+    #[arg(skip)]
     pub is_abridged: bool,
     /// The seed of the disk and of all random choices.
+    #[arg(long, default_value_t = Opts::default().seed)]
     pub seed: u64,
     /// A sync to omit, as a negative control. The log's creation and the checking opens omit
     /// nothing, so that only the history can cause a failure.
+    #[arg(long = "without", value_parser = sync_point)]
     pub omit: Option<SyncPoint>,
     /// Whether batches are buffered until the next sync, as they are while a sync is running.
+    #[arg(long = "gather")]
     pub buffer: bool,
     /// Whether trimmed segments are recycled. If so, the history starts in a recycled segment.
+    #[arg(long = "reuse")]
     pub recycle: bool,
     /// Whether an open replaces a nearly empty last segment.
+    #[arg(long = "carry")]
     pub replace_tail: bool,
     /// Whether the directory uses the multi-group format, because it once had another group.
+    #[arg(long)]
     pub groups: bool,
     /// The actual block size, which is the unit that a failed writeback damages, and the block size
     /// that the file system reports. They differ in a negative control.
+    #[arg(long, value_parser = |it: &str| it.parse().map(|len: u64| (len, len)))]
     pub block: Option<(u64, u64)>,
     /// Whether the log is compressed or encrypted.
+    #[arg(long, default_value_t = Mode::Plain)]
     pub mode: Mode,
+}
+
+/// Converts the value of the flag `--journal`.
+fn model(is_journal: &str) -> Result<Model, ParseBoolError> {
+    Ok(if is_journal.parse()? { Model::Journal } else { Model::Strict })
+}
+
+fn sync_point(name: &str) -> Result<SyncPoint, String> {
+    let found = SyncPoint::ALL.iter().find(|point| format!("{point:?}") == name);
+    found.copied().ok_or_else(|| format!("expected one of {:?}", SyncPoint::ALL))
 }
 
 impl Default for Opts {

@@ -168,7 +168,5 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 fn claim_path(partial: &Path) -> PathBuf {
-    let mut path = partial.as_os_str().to_owned();
-    path.push(".lock");
-    path.into()
+    partial.with_added_extension("lock")
 }
