@@ -6,10 +6,7 @@ mod watch;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::*;
-use crate::{
-    replica::{Replica, fake::FakeReplica},
-    server::{Bounds, Server},
-};
+use crate::{replica::fake::FakeReplica, server::Bounds};
 
 struct TestClient {
     replica: Arc<FakeReplica>,
@@ -24,9 +21,7 @@ impl TestClient {
 
     fn within(bounds: Bounds) -> Self {
         let replica = Arc::new(FakeReplica::default());
-        let members = "1=127.0.0.1:7001@1,2=127.0.0.1:7002@2".parse().unwrap();
-        let view = replica.view();
-        let server = Server::new(1, Arc::clone(&replica) as Arc<dyn Replica>, view, members, 10);
+        let server = replica.server();
         Self::with(replica, server.with_bounds(bounds).shared())
     }
 
@@ -248,9 +243,7 @@ fn no_stale_read_is_served_during_the_replay_that_follows_a_repair() {
     let replica = Arc::new(FakeReplica::default());
     replica.set_damage(Damage { standing: RecoveryState::Patient, ..Damage::default() });
     replica.refuse(Refusal::NotLeader { leader: Some(2) });
-    let members = "1=127.0.0.1:7001@1,2=127.0.0.1:7002@2".parse().unwrap();
-    let node = Arc::clone(&replica) as Arc<dyn Replica>;
-    let server = Server::new(1, node, replica.view(), members, 10);
+    let server = replica.server();
     let mut client = TestClient::with(replica, server.shared());
     client.send("READONLY\r\n");
     assert!(client.send("GET foo\r\n").starts_with('-'));
@@ -263,9 +256,7 @@ fn no_stale_read_is_served_during_the_replay_that_follows_a_repair() {
 fn no_stale_read_is_served_until_the_log_is_replayed() {
     let replica = Arc::new(FakeReplica::default());
     replica.set_commit(1);
-    let members = "1=127.0.0.1:7001@1,2=127.0.0.1:7002@2".parse().unwrap();
-    let node = Arc::clone(&replica) as Arc<dyn Replica>;
-    let server = Server::new(1, node, replica.view(), members, 10);
+    let server = replica.server();
     let mut client = TestClient::with(replica, server.shared());
     client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
     assert!(client.send("GET foo\r\n").starts_with("-MOVED"));

@@ -1,15 +1,13 @@
 use super::*;
 use crate::{
     certificates::Certificates,
-    replica::{Damage, Health, Progress, Refusal, Replica, fake::FakeReplica},
+    replica::{Damage, Health, Progress, Refusal, fake::FakeReplica},
     server::Server,
 };
 
 fn node() -> (Arc<FakeReplica>, Server) {
     let replica = Arc::new(FakeReplica::default());
-    let members = "1=127.0.0.1:7001@1,2=127.0.0.1:7002@2".parse().unwrap();
-    let view = replica.view();
-    let server = Server::new(1, Arc::clone(&replica) as Arc<dyn Replica>, view, members, 10);
+    let server = replica.server();
     (replica, server)
 }
 

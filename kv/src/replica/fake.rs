@@ -1,7 +1,7 @@
 //! A fake replica for unit tests. It applies proposals immediately, holds them until the test
 //! releases them, or rejects them with a chosen error.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
@@ -14,6 +14,7 @@ use hardlog_raft::{Command, StateMachine};
 use crate::{
     limits::CLIENT_MEMORY,
     members::Members,
+    server::Server,
     store::{Machine, Store, View},
 };
 
@@ -74,6 +75,12 @@ impl Default for FakeReplica {
 }
 
 impl FakeReplica {
+    /// A server on this replica, as the first of two nodes.
+    pub(crate) fn server(self: &Arc<Self>) -> Server {
+        let members = "1=127.0.0.1:7001@1,2=127.0.0.1:7002@2".parse().unwrap();
+        Server::new(1, Arc::clone(self) as Arc<dyn Replica>, self.view(), members, 10)
+    }
+
     pub(crate) fn view(&self) -> View {
         self.state.lock().unwrap().view.clone()
     }

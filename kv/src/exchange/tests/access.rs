@@ -17,10 +17,8 @@ fn with_passwords(data: Option<&str>, admin: Option<&str>) -> TestClient {
     let password = |text| Password::new(text).unwrap();
     let (password, admin_password) = (data.map(password), admin.map(password));
     let replica = Arc::new(FakeReplica::default());
-    let members = "1=127.0.0.1:7001@1,2=127.0.0.1:7002@2".parse().unwrap();
     let server =
-        Server::new(1, Arc::clone(&replica) as Arc<dyn Replica>, replica.view(), members, 10)
-            .with_access(Access { password, admin_password, ..Access::default() });
+        replica.server().with_access(Access { password, admin_password, ..Access::default() });
     TestClient::with(replica, server.shared())
 }
 

@@ -2,7 +2,7 @@
 
 use hardlog::{Entry, EntryId};
 
-use super::net::{Net, memory, message_from};
+use super::net::{Net, memory, message_from, net_with_leader};
 use crate::{
     config::Config,
     core::{Change, ChangeError, Configuration, Membership, Refused, RoleName, Violation},
@@ -10,14 +10,6 @@ use crate::{
     message::{AppendReply, Body, NodeId},
     payload::Payload,
 };
-
-fn net_with_leader(size: u64, config: Config) -> Net {
-    let mut net = Net::new(size, config, 1);
-    net.elect(1);
-    net.propose(1, "first");
-    net.tick(5);
-    net
-}
 
 fn add(id: NodeId) -> Change {
     Change::AddLearner { id, member: Member::default(), promote: true }

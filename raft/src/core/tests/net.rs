@@ -181,6 +181,15 @@ pub(super) struct Net {
     pub(super) repair_enabled: bool,
 }
 
+/// A cluster whose node 1 leads, and has committed one command.
+pub(super) fn net_with_leader(size: u64, config: Config) -> Net {
+    let mut net = Net::new(size, config, 1);
+    net.elect(1);
+    net.propose(1, "first");
+    net.tick(5);
+    net
+}
+
 impl Net {
     pub(super) fn new(size: u64, config: Config, seed: u64) -> Self {
         let mut net = Self {

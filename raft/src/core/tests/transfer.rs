@@ -2,25 +2,17 @@
 
 use bytes::Bytes;
 
-use super::net::Net;
+use super::net::net_with_leader;
 use crate::{
     config::Config,
     core::{Change, ChangeError, Refused, RoleName},
     member::Member,
 };
 
-fn led(config: Config) -> Net {
-    let mut net = Net::new(3, config, 1);
-    net.elect(1);
-    net.propose(1, "first");
-    net.tick(5);
-    net
-}
-
 #[test]
 fn dissertation_3_10_an_up_to_date_target_becomes_leader_immediately() {
     for config in [Config::classic(), Config::production()] {
-        let mut net = led(config);
+        let mut net = net_with_leader(3, config);
         assert_eq!(net.core(1).transfer_leadership(Some(3)), Ok(3));
         net.settle();
         assert_eq!(net.leaders(), [(3, 2)], "the transfer bypasses leader stickiness");
@@ -30,7 +22,7 @@ fn dissertation_3_10_an_up_to_date_target_becomes_leader_immediately() {
 
 #[test]
 fn dissertation_3_10_the_target_catches_up_first_and_proposals_are_refused() {
-    let mut net = led(Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.cut = vec![(1, 3), (3, 1)];
     net.propose(1, "second");
     net.settle();
@@ -50,7 +42,7 @@ fn dissertation_3_10_the_target_catches_up_first_and_proposals_are_refused() {
 
 #[test]
 fn dissertation_3_10_a_transfer_is_aborted_after_an_election_timeout() {
-    let mut net = led(Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.isolate(3);
     net.core(1).transfer_leadership(Some(3)).unwrap();
     net.tick(Config::production().election_ticks_max);
@@ -64,7 +56,7 @@ fn dissertation_3_10_a_transfer_is_aborted_after_an_election_timeout() {
 
 #[test]
 fn a_lost_timeout_now_is_resent() {
-    let mut net = led(Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.cut = vec![(1, 3)];
     net.core(1).transfer_leadership(Some(3)).unwrap();
     net.settle();
@@ -76,7 +68,7 @@ fn a_lost_timeout_now_is_resent() {
 
 #[test]
 fn a_lost_vote_request_does_not_delay_a_transfer_by_an_election_timeout() {
-    let mut net = led(Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.core(1).transfer_leadership(Some(3)).unwrap();
     net.cut = vec![(3, 1), (3, 2)];
     net.settle();
@@ -90,7 +82,7 @@ fn a_lost_vote_request_does_not_delay_a_transfer_by_an_election_timeout() {
 fn a_transfer_uses_the_next_term_even_if_later_terms_were_ignored() {
     // A transfer bypasses leader stickiness. If it skipped a term, a leader elected in that term
     // could still serve reads from its lease.
-    let mut net = led(Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.core(3).ignored_term = 7;
     net.core(1).transfer_leadership(Some(3)).unwrap();
     net.settle();
@@ -99,7 +91,7 @@ fn a_transfer_uses_the_next_term_even_if_later_terms_were_ignored() {
 
 #[test]
 fn the_default_target_is_the_most_up_to_date_voter() {
-    let mut net = led(Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.cut = vec![(1, 2), (2, 1)];
     net.propose(1, "second");
     net.settle();
@@ -109,7 +101,7 @@ fn the_default_target_is_the_most_up_to_date_voter() {
 
 #[test]
 fn an_unresponsive_voter_is_not_the_default_target() {
-    let mut net = led(Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.isolate(2);
     net.tick(10);
     assert_eq!(net.core(1).transfer_leadership(None), Ok(3));
@@ -119,7 +111,7 @@ fn an_unresponsive_voter_is_not_the_default_target() {
 
 #[test]
 fn the_target_of_a_transfer_must_be_another_voter() {
-    let mut net = led(Config::production());
+    let mut net = net_with_leader(3, Config::production());
     let id = net.join();
     let learner = Change::AddLearner { id, member: Member::default(), promote: false };
     net.core(1).propose_membership(&learner).unwrap();
