@@ -26,8 +26,6 @@ const FILL_LEN: usize = 64 << 10;
 /// How long an allocation is not repeated after it has exhausted a limit that the free space does
 /// not show, such as a quota.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The growth of the free space that ends that pause.
-const FREED_MIN: u64 = 1 << 20;
 
 /// Allocates the files of one log.
 #[derive(Debug, Default)]
@@ -43,6 +41,18 @@ struct PartialAllocation {
     requested: u64,
     /// The free space that was reported before it.
     free: u64,
+    /// The bytes that it got.
+    taken: u64,
+}
+
+impl PartialAllocation {
+    /// Whether an allocation would fail in the same way, now that `free` bytes are reported.
+    fn predicts(&self, requested: u64, free: u64) -> bool {
+        let is_short = free.max(self.taken + free.saturating_sub(self.free)) < requested;
+        // Under a quota, other users' files can hide that this user has freed space, so any change
+        // counts. Root can allocate while no space is reported, which hides how much it has freed.
+        requested >= self.requested && self.free > 0 && (free == self.free || is_short)
+    }
 }
 
 impl Allocator {
@@ -63,9 +73,11 @@ impl Allocator {
                 // btrfs reports the space of deleted files as free only after another attempt.
                 if let Some(errno) = Errno::from_io_error(error).filter(|_| is_full(error))
                     && system::copy_on_write_name(file).is_none()
-                    && allocated_len(file).is_ok_and(|now| now > allocated)
+                    && let Ok(taken @ 1..) =
+                        allocated_len(file).map(|it| it.saturating_sub(allocated))
                 {
-                    let failure = PartialAllocation { at: Instant::now(), errno, requested, free };
+                    let failure =
+                        PartialAllocation { at: Instant::now(), errno, requested, free, taken };
                     *lock_unpoisoned(&self.last_failure) = Some(failure);
                 }
             })
@@ -76,12 +88,8 @@ impl Allocator {
         if system::free_space_max(file).is_some_and(|max| is_known_to_lack(max, requested)) {
             return Err(Errno::NOSPC);
         }
-        let repeated = lock_unpoisoned(&self.last_failure).filter(|last| {
-            // Under a quota, other users' files can hide that this user has freed space, so any
-            // change counts. If the whole disk lacks the space, small writes of others do not.
-            let is_same = free == last.free || free < requested.min(last.free + FREED_MIN);
-            requested >= last.requested && free > 0 && is_same && last.at.elapsed() < RETRY_PAUSE
-        });
+        let recent = lock_unpoisoned(&self.last_failure).filter(|it| it.at.elapsed() < RETRY_PAUSE);
+        let repeated = recent.filter(|last| last.predicts(requested, free));
         repeated.map_or(Ok(()), |last| Err(last.errno))
     }
 }
@@ -141,4 +149,24 @@ fn extend_with_zeros(file: &fs::File, range: Range<u64>) -> io::Result<()> {
         let left = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
         file.write_all_at(&zeros[..left.min(FILL_LEN)], offset)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_allocation_is_repeated_once_it_may_fit() {
+        let (at, errno) = (Instant::now(), Errno::NOSPC);
+        let failure = PartialAllocation { at, errno, requested: 100, free: 60, taken: 60 };
+        assert!(failure.predicts(100, 60) && failure.predicts(100, 99));
+        assert!(!failure.predicts(100, 100) && !failure.predicts(99, 60));
+        // Root gets more than is reported.
+        let of_root = PartialAllocation { free: 10, ..failure };
+        assert!(of_root.predicts(100, 49) && !of_root.predicts(100, 50));
+        assert!(!PartialAllocation { free: 0, ..failure }.predicts(100, 1));
+        // A quota allows less.
+        let in_quota = PartialAllocation { free: 900, ..failure };
+        assert!(in_quota.predicts(100, 900) && !in_quota.predicts(100, 899));
+    }
 }
