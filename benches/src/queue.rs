@@ -8,6 +8,8 @@ use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
+use hardlog::internal::lock_unpoisoned as lock;
+
 use crate::raw::RawFile;
 
 /// A preallocated file and the payloads queued for it.
@@ -79,10 +81,6 @@ impl Queue {
         self.free.notify_all();
         write.set(written.map_err(|e| e.kind())).expect("each write group has one leader");
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

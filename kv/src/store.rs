@@ -14,9 +14,10 @@ mod machine;
 mod snapshot;
 mod watches;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
+use hardlog::internal::lock_unpoisoned as lock;
 
 use self::machine::Serials;
 pub use self::{keyspace::Keyspace, machine::Machine, snapshot::Frozen};
@@ -129,10 +130,6 @@ impl View {
     pub(crate) fn has_applied(&self, client: u64, serial: u64) -> bool {
         lock(&self.serials).contains(client, serial)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Ignores poisoning, because no code under the lock can panic in the middle of an update.

@@ -16,10 +16,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
+use hardlog::internal::lock_unpoisoned as lock;
 use hardlog_raft::sessions::Request;
 
 use crate::{
@@ -150,9 +151,4 @@ fn op_of(entry: &Bytes) -> Option<Op> {
 fn aborted_entry() -> Bytes {
     let conditions = vec![(Bytes::new(), When::Missing), (Bytes::new(), When::Present)];
     Request::Plain(Op::ExecIf { conditions, steps: Vec::new() }.encode()).encode()
-}
-
-/// Ignores poisoning, because no update under these locks can panic halfway.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -79,12 +79,6 @@ mod trace;
 mod trace_events;
 pub mod watch;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 /// Virtual time, in microseconds.
 pub type Micros = u64;
-
-/// Locks a mutex and ignores poisoning, because only one thread accesses a run's state.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use hardlog::internal::lock_unpoisoned as lock;

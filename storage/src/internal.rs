@@ -10,7 +10,9 @@ pub use crate::{
     clients::{HEAD_HAS_COMPANION, HEAD_HAS_ID, HEAD_SLOT, openraft::OpenraftSlots},
     cpu::prefetch::{PREFETCH_DISTANCE, prefetch_shared},
     error::shell::{is_printable, printable, shell_quote, shell_word},
-    fs::{holder::format_lock_holder, staging::StagingRole, sync_point::SyncPoint},
+    fs::{
+        holder::format_lock_holder, lock_unpoisoned, staging::StagingRole, sync_point::SyncPoint,
+    },
     hard_state::data_loss::InheritedLoss,
     inspect::{
         advice::OnlyCopyStep,

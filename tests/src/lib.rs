@@ -40,9 +40,9 @@ pub mod view;
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
+pub(crate) use hardlog::internal::lock_unpoisoned as lock;
 use hardlog_effort::files::{name, walk};
 
 /// The result of a check. An error describes a violated guarantee.
@@ -74,11 +74,6 @@ pub fn repository_paths() -> Vec<PathBuf> {
     let root = repository();
     let relative = |path: &PathBuf| path.strip_prefix(&root).expect("it is below").to_owned();
     walk(&root, is_source).iter().map(relative).collect()
-}
-
-/// Ignores poisoning, because the search reports the panic that caused it.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reports a skipped test on standard error, bypassing the test harness's output capture.

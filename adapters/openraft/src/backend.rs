@@ -25,10 +25,11 @@ mod read;
 mod snapshots;
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc, Mutex,
     atomic::{AtomicBool, Ordering},
 };
 
+pub(crate) use hardlog::internal::lock_unpoisoned as lock;
 use hardlog::{
     Batch, Class, Entry, EntryId, Error as LogError, Log, LogReader, SnapshotStore, Syncer, Ticket,
     types::FaultyEntry,
@@ -248,9 +249,4 @@ impl Backend {
 
 fn ignore_shortage(error: LogError) -> hardlog::Result<()> {
     if error.is_shortage() { Ok(()) } else { Err(error) }
-}
-
-/// The log and the backend stay consistent even if a lock holder panicked.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,14 +10,14 @@ use std::{
     ops::Range,
     path::Path,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     thread,
     time::{Duration, Instant},
 };
 
-use hardlog::internal::printable;
+use hardlog::internal::{lock_unpoisoned as lock, printable};
 
 use super::{
     End,
@@ -66,10 +66,6 @@ struct Shared {
     progress: Progress,
     end: Option<End>,
     error: Option<io::Error>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Pool<'_> {

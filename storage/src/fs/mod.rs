@@ -397,7 +397,7 @@ fn not_regular(what: &str) -> io::Error {
 
 /// Locks a mutex even if a thread has panicked while holding it. Otherwise one panic, such as a
 /// failed assertion in a hook of the simulated disk, would cause another in every later drop.
-pub(crate) fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

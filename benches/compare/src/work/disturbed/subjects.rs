@@ -4,13 +4,13 @@ use std::{
     fs::{self, File},
     io::Write,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     thread,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use hardlog::{Entry, Log, Options, Syncer};
+use hardlog::{Entry, Log, Options, Syncer, internal::lock_unpoisoned as lock};
 use hardlog_benches::{
     data::{Rng, segments},
     raw::RawFile,
@@ -50,10 +50,6 @@ pub(super) type Create = fn(&Path, u64) -> Result<Box<dyn Subject>>;
 /// The raw baseline comes first.
 pub(super) const SUBJECTS: [(&str, Create); 3] =
     [("raw", Raw::create), ("hardlog", Hardlog::create), ("raft-engine", RaftEngine::create)];
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Fills a log with `mib` commits of 1 MiB.
 fn filled(subject: impl Subject + 'static, mib: u64) -> Result<Box<dyn Subject>> {

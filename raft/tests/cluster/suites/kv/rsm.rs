@@ -4,10 +4,11 @@
 use std::{
     collections::BTreeMap,
     io::{self, Read, Write},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
+use hardlog::internal::lock_unpoisoned as lock;
 use hardlog_raft::{
     Command, Config, FrozenSnapshot, ProposeError, StateMachine,
     internal::sim::lab::{Compaction, Lab, Seed},
@@ -26,10 +27,6 @@ const STATE_MAX: u64 = 2000;
 
 type Counters = Arc<Mutex<BTreeMap<u64, i64>>>;
 type Answers = Arc<Mutex<Vec<Result<i64, ProposeError>>>>;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A counter that publishes its value to the test.
 struct Counter {

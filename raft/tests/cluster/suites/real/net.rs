@@ -12,12 +12,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
-use hardlog::fs::sim::Rng;
+use hardlog::{fs::sim::Rng, internal::lock_unpoisoned as lock};
 use hardlog_raft::{
     NodeId,
     core::{Body, Message},
@@ -72,11 +72,6 @@ struct DelayedMessage {
     link: (NodeId, NodeId),
     frame: Vec<u8>,
     to: Sink,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A thread that panicked has already failed the test.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Net {

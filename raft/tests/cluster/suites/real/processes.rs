@@ -9,7 +9,7 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream},
     process::{Child, Command, Stdio},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -17,7 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::fs::sim::Rng;
+use hardlog::{fs::sim::Rng, internal::lock_unpoisoned as lock};
 use hardlog_effort::KillOnDrop;
 use hardlog_raft::{
     Config, NodeId,
@@ -39,10 +39,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Applied = BTreeMap<Index, Bytes>;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Checks that all servers apply the same commands in order.
 #[derive(Clone, Default)]
