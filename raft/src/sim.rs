@@ -79,6 +79,7 @@ mod trace;
 mod trace_events;
 pub mod watch;
 
+use hardlog::internal::lock_unpoisoned as lock;
+
 /// Virtual time, in microseconds.
 pub type Micros = u64;
-use hardlog::internal::lock_unpoisoned as lock;

@@ -101,7 +101,7 @@ fn read_by_python(script: &str, dir: &Path) -> Option<String> {
         Ok(output)
             if String::from_utf8_lossy(&output.stderr).contains("No module named 'xxhash'") =>
         {
-            hardlog_tests::skipped("compat", "python3 lacks the module xxhash");
+            hardlog_effort::report_skipped("compat: python3 lacks the module xxhash");
             None
         }
         Ok(output) => {
@@ -110,7 +110,7 @@ fn read_by_python(script: &str, dir: &Path) -> Option<String> {
             Some(String::from_utf8(output.stdout).unwrap())
         }
         Err(e) => {
-            hardlog_tests::skipped("compat", &format!("python3 cannot be run: {e}"));
+            hardlog_effort::report_skipped(&format!("compat: python3 cannot be run: {e}"));
             None
         }
     }

@@ -4,8 +4,7 @@
 
 use std::{
     fs,
-    path::{Path, PathBuf},
-    process::Command,
+    path::Path,
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -13,51 +12,10 @@ use hardlog::{
     Entry, Error, HardState, Log, Options,
     fs::{Dir, DiskFs, Fs},
 };
+use hardlog_effort::Mount;
 
 const EXT4: &[&str] = &["mkfs.ext4", "-q", "-F", "-b", "4096"];
 const XFS: &[&str] = &["mkfs.xfs", "-q"];
-
-/// A file system in a file, mounted until it is dropped.
-struct Mount {
-    dir: tempfile::TempDir,
-}
-
-impl Mount {
-    /// Returns `None`, and reports the test as skipped, if the file system cannot be mounted.
-    fn new(test: &str, mkfs: &[&str], mebibytes: u64) -> Option<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let (image, at) = (dir.path().join("image"), dir.path().join("disk"));
-        fs::File::create(&image).unwrap().set_len(mebibytes << 20).unwrap();
-        fs::create_dir(&at).unwrap();
-        let mut make = Command::new(mkfs[0]);
-        make.args(&mkfs[1..]).arg(&image);
-        let mut mount = Command::new("mount");
-        mount.args(["-o", "loop"]).args([&image, &at]);
-        for command in [&mut make, &mut mount] {
-            let why = match command.output() {
-                Ok(output) if output.status.success() => continue,
-                Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-                Err(e) => e.to_string(),
-            };
-            hardlog_tests::skipped(test, &format!("{command:?}: {why}"));
-            return None;
-        }
-        Some(Self { dir })
-    }
-
-    fn path(&self) -> PathBuf {
-        self.dir.path().join("disk")
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        let done = Command::new("umount").arg(self.path()).status();
-        if !done.is_ok_and(|status| status.success()) {
-            let _ = Command::new("umount").arg("-l").arg(self.path()).status();
-        }
-    }
-}
 
 /// Uses up all free space, as another program might.
 fn fill(at: &Path) {
@@ -87,8 +45,9 @@ fn append_all(log: &mut Log) {
 
 /// The log fills its disk and then votes across restarts, while another file takes the remaining
 /// space. A trim must then allow appends again.
-fn check_full_disk(test: &str, mkfs: &[&str], mebibytes: u64) {
-    let Some(mount) = Mount::new(test, mkfs, mebibytes) else { return };
+fn check_full_disk(mkfs: &[&str], mebibytes: u64) {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(mount) = Mount::of_image(temp_dir.path(), mkfs, mebibytes) else { return };
     let path = mount.path().join("log");
     let mut log = Log::create(&path, options()).unwrap();
     append_all(&mut log);
@@ -103,7 +62,7 @@ fn check_full_disk(test: &str, mkfs: &[&str], mebibytes: u64) {
             log.close().unwrap();
         }
         if term == 3 {
-            fill(&mount.path());
+            fill(mount.path());
         }
     }
     let (mut log, report) = Log::open(&path, options()).unwrap();
@@ -121,26 +80,27 @@ fn check_full_disk(test: &str, mkfs: &[&str], mebibytes: u64) {
 #[test]
 #[ignore = "slow"]
 fn a_log_on_small_blocks_recovers_from_a_full_disk() {
-    check_full_disk("disks: ext4, 1 KiB", &["mkfs.ext4", "-q", "-F", "-b", "1024"], 24);
+    check_full_disk(&["mkfs.ext4", "-q", "-F", "-b", "1024"], 24);
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_log_on_ext4_recovers_from_a_full_disk() {
-    check_full_disk("disks: ext4, 4 KiB", EXT4, 24);
+    check_full_disk(EXT4, 24);
 }
 
 /// On btrfs each overwrite allocates space, unless copy-on-write is disabled for the file.
 #[test]
 #[ignore = "slow"]
 fn a_log_on_btrfs_recovers_from_a_full_disk() {
-    check_full_disk("disks: btrfs", &["mkfs.btrfs", "-q", "-f"], 160);
+    check_full_disk(&["mkfs.btrfs", "-q", "-f"], 160);
 }
 
 /// Fills the disk at each number of segments, so that a standby file's rename hits each size at
 /// which the directory needs another block.
-fn check_full_directory(test: &str, mkfs: &[&str], mebibytes: u64, counts: &[u64]) {
-    let Some(mount) = Mount::new(test, mkfs, mebibytes) else { return };
+fn check_full_directory(mkfs: &[&str], mebibytes: u64, counts: &[u64]) {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(mount) = Mount::of_image(temp_dir.path(), mkfs, mebibytes) else { return };
     let options = || Options::new().segment_size(64 << 10).background(false);
     for &count in counts {
         let path = mount.path().join("log");
@@ -148,11 +108,11 @@ fn check_full_directory(test: &str, mkfs: &[&str], mebibytes: u64, counts: &[u64
         while log.incarnation() < count {
             append(&mut log).unwrap();
         }
-        fill(&mount.path());
+        fill(mount.path());
         append_all(&mut log);
         for term in 2..62 {
             if term % 5 == 0 {
-                fill(&mount.path());
+                fill(mount.path());
             }
             if term >= 40 && term % 5 == 0 {
                 drop(log);
@@ -172,15 +132,16 @@ fn check_full_directory(test: &str, mkfs: &[&str], mebibytes: u64, counts: &[u64
 #[ignore = "slow"]
 fn votes_fit_when_the_directory_needs_a_block_on_a_full_disk() {
     let counts: Vec<u64> = (1..=6).chain(38..=43).collect();
-    check_full_directory("disks: XFS directory", XFS, 320, &counts);
+    check_full_directory(XFS, 320, &counts);
     let counts: Vec<u64> = (60..=66).collect();
-    check_full_directory("disks: ext4 directory", EXT4, 24, &counts);
+    check_full_directory(EXT4, 24, &counts);
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_file_on_xfs_can_grow_by_less_than_the_free_space() {
-    let Some(mount) = Mount::new("disks: XFS allocation", XFS, 320) else { return };
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(mount) = Mount::of_image(temp_dir.path(), XFS, 320) else { return };
     let fs = DiskFs::new(mount.path());
     let free = fs.free_space().unwrap();
     let file = fs.create(Dir::Root, "file").unwrap();
@@ -192,7 +153,8 @@ fn a_file_on_xfs_can_grow_by_less_than_the_free_space() {
 #[test]
 #[ignore = "slow"]
 fn a_refused_allocation_on_ext4_takes_no_space_from_other_files() {
-    let Some(mount) = Mount::new("disks: ext4 allocation", EXT4, 64) else { return };
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(mount) = Mount::of_image(temp_dir.path(), EXT4, 64) else { return };
     let fs = DiskFs::new(mount.path());
     let file = fs.create(Dir::Root, "file").unwrap();
     let is_done = AtomicBool::new(false);
@@ -214,7 +176,8 @@ fn a_refused_allocation_on_ext4_takes_no_space_from_other_files() {
 #[ignore = "slow"]
 fn root_can_receive_a_snapshot_into_the_reserved_blocks_of_ext4() {
     let mkfs = [EXT4, &["-m", "40"]].concat();
-    let Some(mount) = Mount::new("disks: reserved blocks", &mkfs, 64) else { return };
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(mount) = Mount::of_image(temp_dir.path(), &mkfs, 64) else { return };
     let filler = fs::File::create(mount.path().join("filler")).unwrap();
     let available = fs2::available_space(mount.path()).unwrap();
     fs2::FileExt::allocate(&filler, available - (2 << 20)).unwrap();
@@ -231,12 +194,13 @@ fn root_can_receive_a_snapshot_into_the_reserved_blocks_of_ext4() {
 #[test]
 #[ignore = "slow"]
 fn a_received_snapshot_keeps_its_space_on_btrfs() {
-    let Some(mount) = Mount::new("disks: btrfs", &["mkfs.btrfs", "-q"], 200) else { return };
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(mount) = Mount::of_image(temp_dir.path(), &["mkfs.btrfs", "-q"], 200) else { return };
     let log = Log::create(mount.path().join("log"), options()).unwrap();
     let (id, meta) = (hardlog::EntryId::new(1, 1), bytes::Bytes::new());
     let offer = hardlog::snapshot::SnapshotOffer { id, meta, len: 30 << 20, crc: None };
     let mut receiver = log.snapshots().receive(offer).unwrap();
-    fill(&mount.path());
+    fill(mount.path());
     receiver.write_chunk(0, &vec![7; 30 << 20]).unwrap();
     receiver.commit().unwrap();
 }

@@ -371,7 +371,7 @@ fn a_log_with_read_only_files_opens_for_its_owner() {
     fs::set_permissions(temp_dir.path(), Permissions::from_mode(0o755)).unwrap();
     let is_root = fs::metadata(&theirs).unwrap().uid() == 0;
     if is_root && chown(&theirs, Some(NOBODY), Some(NOBODY)).is_err() {
-        return hardlog_tests::skipped("read-only files", "cannot switch to another user");
+        return hardlog_effort::report_skipped("read-only files: cannot switch to another user");
     }
     let run = || {
         let mut command = Command::new(&ack);

@@ -11,7 +11,7 @@ fn model(test: &str, args: &[&str]) -> Option<Output> {
     match Command::new("python3").arg(script).args(args).output() {
         Ok(output) => Some(output),
         Err(e) => {
-            hardlog_tests::skipped(test, &format!("python3 cannot be run: {e}"));
+            hardlog_effort::report_skipped(&format!("{test}: python3 cannot be run: {e}"));
             None
         }
     }

@@ -75,10 +75,3 @@ pub fn repository_paths() -> Vec<PathBuf> {
     let relative = |path: &PathBuf| path.strip_prefix(&root).expect("it is below").to_owned();
     walk(&root, is_source).iter().map(relative).collect()
 }
-
-/// Reports a skipped test on standard error, bypassing the test harness's output capture.
-pub fn skipped(test: &str, why: &str) {
-    use std::io::Write;
-    // A closed standard error is no reason to fail the test.
-    let _ = writeln!(std::io::stderr(), "SKIPPED {test}: {why}");
-}

@@ -29,6 +29,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+// The log and the backend stay consistent even if a lock holder panicked.
 pub(crate) use hardlog::internal::lock_unpoisoned as lock;
 use hardlog::{
     Batch, Class, Entry, EntryId, Error as LogError, Log, LogReader, SnapshotStore, Syncer, Ticket,

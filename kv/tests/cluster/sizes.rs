@@ -5,11 +5,11 @@
 //! ```
 
 use std::{
-    path::PathBuf,
-    process::Command,
+    path::Path,
     time::{Duration, Instant},
 };
 
+use hardlog_effort::Mount;
 use hardlog_kv::{client::Client, resp::Reply};
 
 use crate::harness::{TestCluster, temp_dir};
@@ -19,25 +19,9 @@ const STOPPED_AFTER: Duration = Duration::from_secs(30);
 /// The bytes that each run writes, which is more than the largest volume holds.
 const WRITTEN_LEN: usize = 400 << 20;
 
-/// A tmpfs that is unmounted on drop.
-struct Volume(PathBuf);
-
-impl Volume {
-    fn mount(dir: PathBuf, mib: u64) -> Self {
-        std::fs::create_dir_all(&dir).unwrap();
-        let size = format!("size={mib}m");
-        let mounted =
-            Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&dir).status();
-        assert!(mounted.unwrap().success(), "cannot mount {}", dir.display());
-        Self(dir)
-    }
-}
-
-impl Drop for Volume {
-    fn drop(&mut self) {
-        // After a failure, the mount ends with its namespace.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
+fn mount_tmpfs(dir: &Path, mib: u64) -> Mount {
+    std::fs::create_dir_all(dir).unwrap();
+    Mount::new(&["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"], dir).unwrap()
 }
 
 /// Whether the cluster takes all writes of `value_len` bytes to `key_count` keys.
@@ -46,7 +30,7 @@ fn keeps_writing(mib: u64, value_len: usize, key_count: usize, is_one_down: bool
     let mut cluster = TestCluster::start_prepared(
         temp_dir(),
         |_| Vec::new(),
-        |_, nodes| volumes.extend((1..=3).map(|id| Volume::mount(nodes.node_dir(id), mib))),
+        |_, nodes| volumes.extend((1..=3).map(|id| mount_tmpfs(&nodes.node_dir(id), mib))),
     );
     if is_one_down {
         cluster.nodes.kill(1 + cluster.leader() % 3).unwrap();

@@ -128,7 +128,7 @@ fn model_recoveries(histories: &[String]) -> Option<BTreeMap<String, Recoveries>
     let mut child = match child {
         Ok(child) => child,
         Err(e) => {
-            hardlog_tests::skipped("model --emit", &format!("python3 cannot be run: {e}"));
+            hardlog_effort::report_skipped(&format!("model --emit: python3 cannot be run: {e}"));
             return None;
         }
     };

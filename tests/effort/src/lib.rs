@@ -14,6 +14,7 @@
 //! `HARDLOG_REQUIRE_PROGRAMS=1`, tests outside `tests/all` fail if a program is missing.
 
 pub mod files;
+mod mount;
 pub mod payloads;
 mod process;
 mod releases;
@@ -25,7 +26,8 @@ mod wait;
 
 use std::{env, fmt::Debug, str::FromStr};
 
-pub use process::{KillOnDrop, skipped};
+pub use mount::Mount;
+pub use process::{KillOnDrop, report_skipped, skipped};
 pub use releases::unpack_releases;
 pub use temp_dir::low_latency_temp_dir;
 pub use wait::{holds_within, poll};

@@ -18,12 +18,17 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Reports that a test is skipped for a missing program, bypassing the capture of its output.
+/// Reports that a test is skipped for a missing program.
 ///
 /// # Panics
 /// If `HARDLOG_REQUIRE_PROGRAMS` is set.
 pub fn skipped(wanted: &str) {
     assert!(env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_none(), "missing: {wanted}");
-    let line = format!("SKIPPED: not installed: {wanted}\n");
-    io::stderr().write_all(line.as_bytes()).expect("write to standard error");
+    report_skipped(&format!("not installed: {wanted}"));
+}
+
+/// Reports why a test is skipped, bypassing the capture of its output.
+pub fn report_skipped(why: &str) {
+    // A closed standard error is no reason to fail the test.
+    let _ = writeln!(io::stderr(), "SKIPPED: {why}");
 }

@@ -11,6 +11,7 @@ use std::{
 };
 
 use hardlog::fs::sim::Rng;
+use hardlog_effort::Mount;
 use hardlog_import::{check, convert_in_place, revert, revert_stepwise};
 use hardlog_raft_engine::convert;
 use rustix::thread::{Gid, Uid, set_thread_gid, set_thread_groups, set_thread_uid};
@@ -20,7 +21,7 @@ use crate::{
     fixtures::{random_entry, run_program},
     revert::{options, switch},
     subject::{Contents, Op, copy_tree, ours, temp_dir, theirs},
-    volume::{Mount, Volume},
+    volume::Volume,
 };
 
 const SERVICE: u32 = 4321;

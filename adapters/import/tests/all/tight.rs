@@ -6,10 +6,10 @@ use std::{
     fs,
     io::{self, Write},
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use hardlog::fs::{DiskFs, Fs, sim::Rng};
+use hardlog_effort::Mount;
 use hardlog_import::{ImportOptions, revert, revert_stepwise};
 use hardlog_raft_engine::convert;
 use serde_json::json;
@@ -25,7 +25,7 @@ const BLOCK_LEN: u64 = 4096;
 
 /// A volume of 8 MiB, which is unmounted on drop.
 struct Ext4 {
-    path: PathBuf,
+    mount: Mount,
     _dir: tempfile::TempDir,
 }
 
@@ -33,38 +33,26 @@ impl Ext4 {
     /// Returns `None` unless this process may mount one.
     fn mount() -> Option<Self> {
         let dir = temp_dir();
-        let script = "mkfs.ext4 -q -m0 -b4096 -O ^has_journal image 8M && mkdir disk && \
-                      mount -o loop image disk";
-        let output = Command::new("sh").args(["-c", script]).current_dir(&dir).output().unwrap();
-        if !output.status.success() {
-            eprintln!("no full disk is tested, because mounting needs root on Linux");
-            return None;
-        }
-        Some(Self { path: dir.path().join("disk"), _dir: dir })
+        let mkfs = ["mkfs.ext4", "-q", "-m0", "-b4096", "-O", "^has_journal"];
+        Some(Self { mount: Mount::of_image(dir.path(), &mkfs, 8)?, _dir: dir })
     }
 
     /// Leaves only a copy of `source` on the volume, and returns its path.
     fn reset(&self, source: &Path) -> PathBuf {
-        let home = self.path.join("home");
+        let home = self.mount.path().join("home");
         let _ = fs::remove_dir_all(&home);
-        let _ = fs::remove_file(self.path.join("filler"));
+        let _ = fs::remove_file(self.mount.path().join("filler"));
         copy_tree(source, &home);
         home
     }
 
     fn leave(&self, block_count: u64) {
-        let path = self.path.join("filler");
+        let path = self.mount.path().join("filler");
         let mut filler = fs::File::options().append(true).create(true).open(path).unwrap();
-        let free_len = DiskFs::new(&self.path).free_space().unwrap();
+        let free_len = DiskFs::new(self.mount.path()).free_space().unwrap();
         let len = free_len.saturating_sub(block_count * BLOCK_LEN);
         let _ = filler.write_all(&vec![0; len.try_into().unwrap()]);
         while block_count == 0 && filler.write_all(&[0; 1024]).is_ok() {}
-    }
-}
-
-impl Drop for Ext4 {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(&self.path).status();
     }
 }
 
@@ -114,7 +102,7 @@ fn a_full_spill_dir_is_predicted_and_stops_a_conversion_but_no_revert() {
         assert!(error.to_string().contains("spill is full"), "{error}");
     }
     assert!(theirs::Subject::read_directory(&settings(home)) == expected);
-    fs::remove_file(volume.path.join("filler")).unwrap();
+    fs::remove_file(volume.mount.path().join("filler")).unwrap();
     drop(ours::Subject::open(&settings(home)).unwrap());
     volume.leave(0);
     revert(&home.join("raft"), &options(home)).unwrap();

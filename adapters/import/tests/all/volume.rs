@@ -1,35 +1,11 @@
 //! A small file system that a test can fill.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, path::Path, process::Command};
 
 use hardlog::fs::{DiskFs, Fs};
+use hardlog_effort::Mount;
 
 use crate::subject::temp_dir;
-
-/// A mount point, which is unmounted on drop.
-pub(crate) struct Mount(PathBuf);
-
-impl Mount {
-    /// Returns `None` unless this process may run `mount` with these arguments.
-    pub(crate) fn new(args: &[&str], path: &Path) -> Option<Self> {
-        let output = Command::new("mount").args(args).arg(path).output();
-        let is_mounted = output.is_ok_and(|output| output.status.success());
-        if !is_mounted {
-            eprintln!("a test is skipped, because `mount {}` needs root on Linux", args.join(" "));
-        }
-        is_mounted.then(|| Self(path.to_owned()))
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(&self.0).status();
-    }
-}
 
 /// A tmpfs, which is unmounted on drop.
 pub(crate) struct Volume {
