@@ -5,6 +5,8 @@ use base64::{
     engine::{GeneralPurpose, general_purpose::PAD},
 };
 use hardlog::internal::is_printable;
+use textwrap::WordSplitter;
+pub(crate) use textwrap::core::display_width as columns;
 
 /// Formats a byte count with one decimal place, such as `212.4 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
@@ -65,13 +67,6 @@ pub(crate) fn hex_into(out: &mut Vec<u8>, bytes: &[u8]) {
     hex::encode_to_slice(bytes, &mut out[start..]).expect("a byte takes two digits");
 }
 
-/// Returns the number of characters in `text`, excluding ANSI colour sequences.
-pub(crate) fn columns(text: &str) -> usize {
-    let mut coloured = text.split('\x1b');
-    let plain = coloured.next().map_or(0, |first| first.chars().count());
-    plain + coloured.map(|p| p.split_once('m').map_or(0, |(_, t)| t.chars().count())).sum::<usize>()
-}
-
 /// Formats bytes as text, escaping quotes, backslashes, control characters and invalid UTF-8.
 pub(crate) fn text(bytes: &[u8]) -> String {
     let mut out = Vec::with_capacity(bytes.len());
@@ -99,19 +94,12 @@ pub(crate) fn text_into(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
-/// Wraps `text` between words at `width` characters. A longer word gets its own line.
+/// Wraps `text` between words at `width` columns. A longer word gets its own line.
 pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= width => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            _ => lines.push(word.to_owned()),
-        }
-    }
-    lines
+    let options = textwrap::Options::new(width).word_splitter(WordSplitter::NoHyphenation);
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let lines = textwrap::wrap(&words, options.break_words(false)).into_iter();
+    lines.filter(|line| !line.is_empty()).map(String::from).collect()
 }
 
 #[cfg(test)]
