@@ -4,6 +4,7 @@
 use std::{
     fs::{File, OpenOptions, TryLockError},
     io,
+    mem::DropGuard,
     path::Path,
     time::{Duration, Instant},
 };
@@ -19,17 +20,7 @@ use super::POLL_PAUSE;
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The directory lock, released on drop or when the process exits.
-#[derive(Debug)]
-pub(super) struct Lock {
-    file: File,
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // Closing is not enough: a child process shares the lock between its fork and its exec.
-        let _ = self.file.unlock();
-    }
-}
+pub(super) type Lock = DropGuard<File, fn(File)>;
 
 /// Locks a directory. If the file system cannot lock directories, the locks on the nodes' logs
 /// still detect a running cluster.
@@ -44,7 +35,8 @@ pub(super) fn take(dir: &Path) -> io::Result<Lock> {
             io::ErrorKind::ResourceBusy,
             format!("{} is in use: a cluster is already running there", printable(dir)),
         )),
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(Lock { file }),
+        // Closing is not enough: a child process shares the lock between its fork and its exec.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(Lock::new(file, |file| drop(file.unlock()))),
     }
 }
 

@@ -3,6 +3,7 @@
 //! Readers take no lock, because the stalled thread may hold any of the engine's locks.
 
 use std::{
+    mem::DropGuard,
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
@@ -26,25 +27,19 @@ pub(crate) struct PendingIo {
     started: [AtomicU64; 2],
 }
 
-/// Marks the end of an operation when dropped.
-pub(crate) struct InProgress<'a> {
-    started: &'a AtomicU64,
-    /// The start of the enclosing operation, or [`IDLE`].
-    outer: u64,
-}
-
 impl PendingIo {
     pub(crate) fn new() -> Self {
         Self { epoch: Instant::now(), started: [IDLE; 2].map(AtomicU64::new) }
     }
 
-    /// Marks the start of an operation. The caller holds the lock that `slot` stands for.
-    pub(crate) fn begin(&self, slot: IoSlot) -> InProgress<'_> {
+    /// Marks an operation until the result is dropped. The caller holds the lock of `slot`.
+    pub(crate) fn begin(&self, slot: IoSlot) -> impl Drop {
         let started = &self.started[slot as usize];
+        // The start of the enclosing operation, or `IDLE`.
         let outer = started.load(Ordering::Relaxed);
         let now = u64::try_from(self.epoch.elapsed().as_nanos()).unwrap_or(IDLE);
         started.store(outer.min(now), Ordering::Relaxed);
-        InProgress { started, outer }
+        DropGuard::new(outer, move |outer| started.store(outer, Ordering::Relaxed))
     }
 
     /// The age of the oldest operation in progress.
@@ -53,11 +48,5 @@ impl PendingIo {
         let now = self.epoch.elapsed();
         let started = self.started.iter().map(|started| started.load(Ordering::Relaxed)).min()?;
         (started != IDLE).then(|| now.saturating_sub(Duration::from_nanos(started)))
-    }
-}
-
-impl Drop for InProgress<'_> {
-    fn drop(&mut self) {
-        self.started.store(self.outer, Ordering::Relaxed);
     }
 }

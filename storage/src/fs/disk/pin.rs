@@ -4,22 +4,21 @@
 //! dies. The root directory and `LOCK` cannot be used, because the writer locks both exclusively.
 //! The writer probes for pins by taking the exclusive lock and releasing it at once.
 
-use std::io::{self, ErrorKind};
+use std::{
+    io::{self, ErrorKind},
+    mem::DropGuard,
+};
 
 use fs2::FileExt as Flock;
 
 use super::{dirs::Dirs, fork::Unshared};
 use crate::fs::{Dir, lock_unpoisoned};
 
-/// A lock on `tmp/`, held until dropped.
-pub(super) struct PinGuard(Unshared);
-
-impl Drop for PinGuard {
-    fn drop(&mut self) {
-        // Closing is not enough: a child process shares the descriptor until it calls exec. After a
-        // failure, the pin only lasts until then.
-        let _ = Flock::unlock(&*self.0);
-    }
+/// Holds the lock on `dir` until the result is dropped.
+fn guard(dir: Unshared) -> impl Drop {
+    // Closing is not enough: a child process shares the descriptor until it calls exec. After a
+    // failure, the pin only lasts until then.
+    DropGuard::new(dir, |dir| drop(Flock::unlock(&*dir)))
 }
 
 fn open(dirs: &Dirs) -> io::Result<Unshared> {
@@ -27,10 +26,10 @@ fn open(dirs: &Dirs) -> io::Result<Unshared> {
 }
 
 /// Takes a pin. Fails with `WouldBlock` during a probe.
-pub(super) fn take(dirs: &Dirs) -> io::Result<PinGuard> {
+pub(super) fn take(dirs: &Dirs) -> io::Result<impl Drop + use<>> {
     let dir = open(dirs)?;
     Flock::try_lock_shared(&*dir)?;
-    Ok(PinGuard(dir))
+    Ok(guard(dir))
 }
 
 /// Returns whether any process holds a pin, or false if the probe fails.
@@ -38,6 +37,6 @@ pub(super) fn is_taken(dirs: &Dirs) -> bool {
     let _probing = lock_unpoisoned(&dirs.pin_probe);
     let Ok(dir) = open(dirs) else { return false };
     // Dropping the guard releases the lock again.
-    let probe = Flock::try_lock_exclusive(&*dir).map(|()| drop(PinGuard(dir)));
+    let probe = Flock::try_lock_exclusive(&*dir).map(|()| drop(guard(dir)));
     probe.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }

@@ -4,8 +4,8 @@
 //! dies. The writer probes for pins by taking the exclusive lock and releasing it at once.
 
 use std::{
-    fs::File,
     io::{self, ErrorKind},
+    mem::DropGuard,
     path::Path,
 };
 
@@ -15,18 +15,8 @@ use super::{
 };
 use crate::fs::{Access, holder::LOCK};
 
-/// A lock on the pin byte, held until dropped.
-pub(super) struct PinGuard(File);
-
-impl Drop for PinGuard {
-    fn drop(&mut self) {
-        // Closing the file also unlocks it, but only after an unspecified delay.
-        let _ = unlock(&self.0, LockByte::Pin);
-    }
-}
-
 /// Takes a pin. Fails with `WouldBlock` during a probe.
-pub(super) fn take(root: &Path) -> io::Result<PinGuard> {
+pub(super) fn take(root: &Path) -> io::Result<impl Drop + use<>> {
     lock(root, LockMode::Shared)
 }
 
@@ -35,10 +25,11 @@ pub(super) fn is_taken(root: &Path) -> bool {
     lock(root, LockMode::Exclusive).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
-fn lock(root: &Path, mode: LockMode) -> io::Result<PinGuard> {
+fn lock(root: &Path, mode: LockMode) -> io::Result<impl Drop + use<>> {
     let file = open(&root.join(LOCK), Access::Read)?;
     if try_lock(&file, LockByte::Pin, mode)? {
-        Ok(PinGuard(file))
+        // Closing the file also unlocks it, but only after an unspecified delay.
+        Ok(DropGuard::new(file, |file| drop(unlock(&file, LockByte::Pin))))
     } else {
         Err(ErrorKind::WouldBlock.into())
     }
