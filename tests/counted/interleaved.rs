@@ -27,11 +27,10 @@ fn next_entries(key: u64, log: &Log, count: u64) -> Vec<Entry> {
 fn interleaved(dir: &Path, batches: u64, count: u64) -> Groups {
     let groups = Groups::create(dir, options()).unwrap();
     let mut logs = groups.add_all(0..GROUPS).unwrap();
-    let mut random = 1_u64;
+    let mut rng = hardlog::internal::Rng::new(1);
     for batch in 0..batches {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         // Every group writes at least once.
-        let key = if batch < GROUPS { batch } else { (random >> 33) % GROUPS };
+        let key = if batch < GROUPS { batch } else { rng.next_u64() % GROUPS };
         let log = &mut logs[usize::try_from(key).unwrap()];
         log.append(&next_entries(key, log, count)).unwrap();
     }

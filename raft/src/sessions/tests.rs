@@ -148,11 +148,8 @@ fn replies_that_the_client_has_acknowledged_are_evicted() {
 #[test]
 fn the_state_does_not_depend_on_batch_boundaries() {
     let limits = Limits { sessions_max: 3, replies_max: 2, reply_bytes_max: 3 };
-    let mut seed = 7_u64;
-    let mut below = |n: u64| {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (seed >> 33) % n
-    };
+    let mut rng = hardlog::internal::Rng::new(7);
+    let mut below = |n: u64| rng.next_u64() % n;
     // A session id is the index of the entry that opened it. Pick mostly recent ones.
     let request = |below: &mut dyn FnMut(u64) -> u64, index: u64| match below(12) {
         0..3 => Request::Open,

@@ -145,14 +145,8 @@ mod compressed {
     }
 
     pub(super) fn noise(len: usize) -> Vec<u8> {
-        let mut state = 0x9E37_79B9_7F4A_7C15_u64;
-        let next = || {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state.to_le_bytes()
-        };
-        std::iter::repeat_with(next).flatten().take(len).collect()
+        let mut rng = crate::rng::Rng::new(1);
+        std::iter::repeat_with(|| rng.next_u64().to_le_bytes()).flatten().take(len).collect()
     }
 
     /// Returns words in random order, which repeat less than rows do.

@@ -25,14 +25,11 @@ use crate::{
     payload::Payload,
 };
 
-struct Rng(u64);
+struct Rng(hardlog::internal::Rng);
 
 impl Rng {
     fn below(&mut self, n: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) % n
+        self.0.next_u64() % n
     }
 
     fn chance(&mut self, percent: u64) -> bool {
@@ -57,7 +54,7 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        let mut rng = Rng(hardlog::internal::Rng::new(seed));
         let profile = if rng.chance(50) { Config::production() } else { Config::classic() };
         let config = Config {
             append_bytes_max: 30 + rng.below(200),
