@@ -7,6 +7,7 @@ mod calls;
 #[path = "simulation/memory.rs"]
 mod memory;
 #[path = "simulation/seeds.rs"]
+#[expect(clippy::result_large_err, reason = "openraft's error type")]
 mod seeds;
 
 use std::{fmt::Debug, ops::RangeBounds};

@@ -92,7 +92,6 @@ impl Server {
     }
 
     /// The membership that this node knows, or why it has stopped.
-    #[expect(clippy::result_large_err, reason = "openraft's error type")]
     pub(super) async fn members(&self) -> Result<Members, impl Error + use<>> {
         let members = self.raft.with_raft_state(|state| {
             let membership = state.membership_state.effective().membership();
