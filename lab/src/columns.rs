@@ -20,7 +20,7 @@ use crate::{
     layout::Layout,
     lines::Lines,
     pager::Output,
-    paint::{self, By, Depth, When},
+    paint::{self, By, Depth},
     row::{Place, Role, Row},
     visible,
 };
@@ -74,7 +74,7 @@ pub(crate) struct Args {
     by: Option<By>,
     /// When to use colour; `auto` respects NO_COLOR and CLICOLOR_FORCE.
     #[arg(long, value_enum, default_value_t)]
-    color: When,
+    color: clap::ColorChoice,
     /// The same as --color never.
     #[arg(long)]
     no_color: bool,
@@ -157,7 +157,7 @@ struct View {
 impl View {
     fn new(args: &Args, known: Reading) -> Self {
         let terminal = io::stdout().is_terminal();
-        let when = if args.no_color { When::Never } else { args.color };
+        let when = if args.no_color { clap::ColorChoice::Never } else { args.color };
         Self {
             output: Output::open(!args.follow && !args.no_pager),
             depth: Depth::of(when, terminal),

@@ -4,21 +4,9 @@
 
 use std::{env, fmt::Write};
 
-use clap::ValueEnum;
+use clap::{ColorChoice, ValueEnum};
 
 use crate::row::{Role, Row};
-
-/// When to use colour.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum When {
-    /// Use colour on a terminal, unless NO_COLOR is set.
-    #[default]
-    Auto,
-    /// Always.
-    Always,
-    /// Never.
-    Never,
-}
 
 /// The property that determines a row's colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -44,13 +32,13 @@ pub(crate) enum Depth {
 
 impl Depth {
     /// Determines the colour support from `when`, the environment and whether output is a terminal.
-    pub(crate) fn of(when: When, terminal: bool) -> Self {
+    pub(crate) fn of(when: ColorChoice, terminal: bool) -> Self {
         let set = |name: &str| env::var_os(name).is_some_and(|value| !value.is_empty());
         let forced = env::var_os("CLICOLOR_FORCE").is_some_and(|v| !v.is_empty() && v != "0");
         let wanted = match when {
-            When::Always => true,
-            When::Never => false,
-            When::Auto => !set("NO_COLOR") && (forced || terminal),
+            ColorChoice::Always => true,
+            ColorChoice::Never => false,
+            ColorChoice::Auto => !set("NO_COLOR") && (forced || terminal),
         };
         if !wanted {
             return Self::None;

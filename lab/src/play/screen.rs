@@ -24,7 +24,7 @@ use crate::{
     Failure,
     format::Reading,
     lines::Line,
-    paint::{Depth, When},
+    paint::Depth,
     row::{Place, Row},
     visible,
 };
@@ -79,7 +79,7 @@ struct EventRow {
 
 /// Runs the interface until `stop`, Ctrl-C or Ctrl-D.
 pub(super) fn play(session: &mut Session) -> Result<(), Failure> {
-    let depth = Depth::of(When::Auto, io::stdout().is_terminal());
+    let depth = Depth::of(clap::ColorChoice::Auto, io::stdout().is_terminal());
     let mut screen = Screen::new(session.interpreter.is_real(), depth);
     // This also installs a panic hook that restores the terminal.
     let mut terminal = ratatui::try_init()?;

@@ -4,10 +4,11 @@
 use std::{
     env,
     fmt::Write as _,
-    io::{self, IsTerminal, Write as _},
+    io::{self, Write as _},
     time::{Duration, Instant},
 };
 
+use indicatif::{ProgressBar, ProgressStyle};
 use rustix::termios::tcgetwinsize;
 use unicode_width::UnicodeWidthStr;
 
@@ -24,68 +25,48 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state of the progress display.
 pub(super) struct Progress {
-    terminal: bool,
+    /// Holds the table. It is hidden unless standard error is a terminal.
+    bar: ProgressBar,
     colour: bool,
     began: Instant,
     drawn_at: Option<Instant>,
-    /// The number of lines in the last table drawn.
-    lines: usize,
 }
 
 impl Progress {
     pub(super) fn new() -> Self {
-        let terminal = io::stderr().is_terminal();
-        let colour = terminal && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Self { terminal, colour, began: Instant::now(), drawn_at: None, lines: 0 }
+        let style = ProgressStyle::with_template("{msg}").expect("the template is valid");
+        let colour = env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+        let bar = ProgressBar::no_length().with_style(style);
+        Self { bar, colour, began: Instant::now(), drawn_at: None }
     }
 
     /// Updates the display if an update is due. `all` is the total number of runs planned.
     pub(super) fn show(&mut self, tally: &Tally, all: u64) {
-        let pause = if self.terminal { REDRAW_INTERVAL } else { LINE_INTERVAL };
+        let pause = if self.bar.is_hidden() { LINE_INTERVAL } else { REDRAW_INTERVAL };
         if self.drawn_at.unwrap_or(self.began).elapsed() < pause {
             return;
         }
         self.drawn_at = Some(Instant::now());
         let progress = progress(tally, all, self.began.elapsed());
-        if !self.terminal {
-            return write_stderr(&format!("{progress}\n"));
+        if self.bar.is_hidden() {
+            return self.report(&progress);
         }
         let (columns, rows) = size();
-        let mut frame = table(tally, rows.saturating_sub(4).max(1), columns, self.colour);
-        frame.push_str(&progress);
-        frame.push('\n');
-        let text = format!("{}{frame}", self.erase_sequence());
-        self.lines = frame.lines().count();
-        write_stderr(&text);
+        let table = table(tally, rows.saturating_sub(4).max(1), columns, self.colour);
+        self.bar.set_message(table + &progress);
     }
 
     /// Prints a message that later redraws do not erase.
-    pub(super) fn report(&mut self, message: &str) {
+    pub(super) fn report(&self, message: &str) {
         let lines: Vec<_> = message.lines().map(visible).collect();
-        let text = format!("{}{}\n", self.erase_sequence(), lines.join("\n"));
-        (self.lines, self.drawn_at) = (0, None);
-        write_stderr(&text);
+        // Ignore errors: progress is optional, and results go to standard output and to files.
+        let _unread = self.bar.suspend(|| writeln!(io::stderr(), "{}", lines.join("\n")));
     }
 
     /// Erases the table.
-    pub(super) fn clear(&mut self) {
-        let text = self.erase_sequence();
-        self.lines = 0;
-        write_stderr(&text);
+    pub(super) fn clear(&self) {
+        self.bar.finish_and_clear();
     }
-
-    /// Returns the escape sequence that moves the cursor to the top of the table and erases it.
-    fn erase_sequence(&self) -> String {
-        match self.lines {
-            0 => String::new(),
-            lines => format!("\x1b[{lines}A\x1b[J"),
-        }
-    }
-}
-
-fn write_stderr(text: &str) {
-    // Ignore errors: progress is optional, and results go to standard output and to files.
-    let _unread = io::stderr().lock().write_all(text.as_bytes());
 }
 
 /// Returns the terminal's size as columns and rows.

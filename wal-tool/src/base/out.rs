@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use clap::ValueEnum;
+use clap::{ColorChoice, ValueEnum};
 use hardlog::{inspect::Progress, internal::printable};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
@@ -103,9 +103,9 @@ impl Out {
         let forced =
             set("CLICOLOR_FORCE") && env::var_os("CLICOLOR_FORCE").is_some_and(|v| v != "0");
         let colour = match output.color {
-            Colour::Always => true,
-            Colour::Never => false,
-            Colour::Auto => !set("NO_COLOR") && (forced || stdout.is_terminal()),
+            ColorChoice::Always => true,
+            ColorChoice::Never => false,
+            ColorChoice::Auto => !set("NO_COLOR") && (forced || stdout.is_terminal()),
         };
         let to = BufWriter::with_capacity(BUFFER, OutputTarget::Stdout(stdout.lock()));
         Self { format, colour, to, is_closed: false, bar: line(BAR) }
@@ -346,7 +346,7 @@ pub(crate) struct Output {
     /// When to use colour; `auto` honours NO_COLOR and CLICOLOR_FORCE, and otherwise colours only
     /// terminal output.
     #[arg(long, value_enum, default_value_t, global = true)]
-    pub(crate) color: Colour,
+    pub(crate) color: ColorChoice,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -358,15 +358,4 @@ pub(crate) enum Format {
     Json,
     /// One JSON object per line, followed by a summary object.
     Ndjson,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Colour {
-    /// Only on a terminal.
-    #[default]
-    Auto,
-    /// Always.
-    Always,
-    /// Never.
-    Never,
 }
