@@ -4,10 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::{
-    settings::{KeyFiles, Secret, Settings, values},
-    shell,
-};
+use crate::settings::{KeyFiles, Secret, Settings, values};
 
 /// A replicated key-value server that speaks RESP, the protocol of Redis.
 #[derive(Debug, Parser)]
@@ -141,7 +138,7 @@ pub(crate) struct RestoreArgs {
 }
 
 fn first_steps() -> String {
-    let program = shell::program();
+    let program = crate::program();
     format!(
         "To get started, run three nodes on this machine and print their addresses:\n  \
          {program} cluster --nodes 3 --dir data"

@@ -13,7 +13,6 @@ mod rescue;
 mod restore;
 mod serve;
 mod settings;
-mod shell;
 mod stop;
 
 use std::{
@@ -36,6 +35,11 @@ use hardlog_kv::{
 use crate::args::{Arguments, ClientArgs, ClusterArgs, Command, DemoArgs};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// Names this program in the commands that it prints.
+fn program() -> String {
+    hardlog::internal::invoked_as("hardlog-kv")
+}
 
 fn main() -> ExitCode {
     file_limit::raise();
@@ -147,7 +151,7 @@ fn announce(cluster: &LocalCluster, args: &ClusterArgs) {
             print_line(format!("  redis-cli -c -p {}", member.client_port));
         }
     }
-    let program = shell::program();
+    let program = program();
     print_line(format!("  {program} client --connect {} SET greeting hello", list.join(",")));
     print_line(format!("data in {}; Ctrl-C stops the nodes", printable(&args.dir)));
 }
@@ -155,7 +159,7 @@ fn announce(cluster: &LocalCluster, args: &ClusterArgs) {
 /// Reports nodes that have exited and prints the command to restart each. Does not restart them.
 fn report_ended(cluster: &mut LocalCluster) -> io::Result<()> {
     for (id, status) in cluster.take_ended()? {
-        let mut words = vec![shell::program()];
+        let mut words = vec![program()];
         words.extend(cluster.serve_arguments(id).iter().map(shell_word));
         let output = cluster.node_output(id);
         print_line(format!("node {id} exited ({status}); its output is in {}", printable(&output)));

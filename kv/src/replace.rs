@@ -5,10 +5,7 @@ use std::fmt;
 use hardlog::internal::{shell_quote, shell_word};
 use hardlog_kv::members::{Host, Members};
 
-use crate::{
-    settings::{NodeSettings, SEGMENT_BYTES},
-    shell,
-};
+use crate::settings::{NodeSettings, SEGMENT_BYTES};
 
 /// Explains that a node has to be replaced, and how.
 pub(crate) struct Replace<'a> {
@@ -23,7 +20,7 @@ pub(crate) struct Replace<'a> {
 impl fmt::Display for Replace<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NodeSettings { id, cluster, peers, hosts, .. } = self.settings;
-        let (new, program) = (replacement_id(*id, peers), shell::program());
+        let (new, program) = (replacement_id(*id, peers), crate::program());
         let rest =
             if self.serves_repairs { " and only serves repair data to its peers" } else { "" };
         match self.known_by {

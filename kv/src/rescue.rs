@@ -15,7 +15,7 @@ use hardlog_raft::{
     status::StoredStatus,
 };
 
-use crate::{Failure, args::RescueArgs, print_line, settings, shell};
+use crate::{Failure, args::RescueArgs, print_line, settings};
 
 /// Prints what would be kept and lost, and applies the change if `--yes` is given.
 pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
@@ -123,7 +123,7 @@ fn apply(dir: &Path, keys: Vec<MasterKey>) -> Result<(), Failure> {
     print_line("empty directories and ids that were never used, and add them one at a time:");
     print_line(format!(
         "  {} client --connect HOST:PORT RAFT ADD ID IP:PORT@RAFTPORT",
-        shell::program()
+        crate::program()
     ));
     Ok(())
 }

@@ -24,7 +24,7 @@ use crate::{
     output::Output,
     print_line,
     settings::{self, KeyFiles},
-    shell, warn,
+    warn,
 };
 
 /// The largest manifest that is read, in bytes.
@@ -46,7 +46,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
         _ => "The backup is plain: it is not encrypted, so no key has authenticated its data.",
     };
     let Restore { id, cluster, .. } = restore;
-    let program = shell::program();
+    let program = crate::program();
     let dir = shell_quote(&args.dir);
     let (original, index) = (restore.source_cluster(), restore.index());
     let other = if id == 2 { 1 } else { 2 };

@@ -28,6 +28,16 @@ pub fn shell_quote(path: &Path) -> String {
     if is_option { shell_word(Path::new(".").join(path)) } else { shell_word(path) }
 }
 
+/// Returns this program as it was invoked, or else `name`, as the first word of a command.
+#[must_use]
+pub fn invoked_as(name: &str) -> String {
+    let called = std::env::args_os().next().filter(|called| !called.is_empty());
+    let word = shell_quote(called.as_deref().unwrap_or(name.as_ref()).as_ref());
+    // A shell takes an unquoted first word with an equals sign for an assignment.
+    let is_assignment = cfg!(unix) && word.contains('=') && !word.ends_with('\'');
+    if is_assignment { format!("'{word}'") } else { word }
+}
+
 /// Formats any word as one argument for the system's shell.
 #[must_use]
 pub fn shell_word(word: impl AsRef<OsStr>) -> String {

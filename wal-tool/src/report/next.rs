@@ -74,10 +74,7 @@ pub(crate) fn explain(code: impl std::fmt::Display) -> String {
 /// Returns the name by which this program was invoked. Suggestions use it because `wal-tool` may
 /// not be in `PATH`, for example after `cargo run`.
 pub(crate) fn program() -> String {
-    let called = std::env::args_os().next().map(PathBuf::from);
-    called
-        .filter(|name| !name.as_os_str().is_empty())
-        .map_or("wal-tool".to_owned(), |p| shell_quote(&p))
+    hardlog::internal::invoked_as("wal-tool")
 }
 
 /// `wal-tool status DIR`. The short form takes no `--group`, and no directory named like a command.
