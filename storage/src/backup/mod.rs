@@ -326,8 +326,8 @@ fn explain_damage(copy: &VerifyReport, pin_error: Option<io::Error>) -> String {
 fn explain_deletion(symptom: &dyn std::fmt::Display, pin_error: Option<io::Error>) -> String {
     let cause = match pin_error {
         Some(error) => format!("the log could not be pinned ({error}); stop the writer"),
-        None => "a writer does this if its disk is full, if it runs an earlier release or if it \
-                 runs on another host; free disk space, or upgrade or stop the writer"
+        None => "a writer does this if its disk is full or if it runs on another host; free disk \
+                 space or stop the writer"
             .to_owned(),
     };
     format!(

@@ -199,19 +199,11 @@ pub(crate) fn newer() -> SimFs {
     let mut bytes = disk.read_file(Dir::Root, &name).expect("the file exists");
     for at in [0, 4096] {
         bytes[at + 8] = 2;
-        let crc = crc32(&bytes[at..at + 128]);
+        let crc = crc32fast::hash(&bytes[at..at + 128]);
         bytes[at + 128..at + 132].copy_from_slice(&crc.to_le_bytes());
     }
     disk.write_file(Dir::Root, &name, &bytes);
     disk
-}
-
-fn crc32(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| {
-            (crc >> 1) ^ (0xEDB8_8320 & (crc & 1).wrapping_neg())
-        })
-    })
 }
 
 /// A replica with the same payloads as [`healthy`]. `terms` lists (term, last index) pairs.

@@ -53,7 +53,7 @@ impl Store {
 /// The backup's view of a disk. It calls `hook` before each `list` and `open`.
 struct Source<'a> {
     disk: &'a SimFs,
-    /// False imitates a writer of an earlier release, which ignores pins.
+    /// False imitates a writer on another host, which sees no pins.
     pins: bool,
     hook: Mutex<&'a mut (dyn FnMut() + Send)>,
 }
@@ -185,7 +185,7 @@ fn a_writer_that_always_ignores_the_pin_causes_a_clear_error() {
     let (mut store, mut hook) = (Store::new(&disk, false), || {});
     let source = Source { disk: &disk, pins: false, hook: Mutex::new(&mut hook) };
     let error = backup(&source, &to, &mut |_| store.step()).unwrap_err().to_string();
-    assert!(error.contains("earlier release") && error.contains("disk is full"), "{error}");
+    assert!(error.contains("another host") && error.contains("disk is full"), "{error}");
     assert!(matches!(list_files(&to), Err(Error::NotALog { .. })));
 }
 
