@@ -15,9 +15,10 @@ use std::{
     env,
     error::Error,
     io,
+    mem::DropGuard,
     net::SocketAddr,
     path::Path,
-    process::{self, Child, Command as Program, Stdio},
+    process::{self, Command as Program, Stdio},
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -67,21 +68,13 @@ async fn main() -> Result {
     Ok(ask_leader(&addrs(&args[1])?, Request::Do(command)).await?)
 }
 
-/// A node's process, which is killed on drop.
-struct Running(Child);
-
-impl Drop for Running {
-    /// Sends SIGKILL, so the node cannot clean up.
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
-fn start(id: usize, dir: &Path, addrs: &[SocketAddr]) -> io::Result<Running> {
+/// Starts a node. Dropping the result sends SIGKILL, so the node cannot clean up.
+fn start(id: usize, dir: &Path, addrs: &[SocketAddr]) -> io::Result<impl Drop + use<>> {
     let list: Vec<String> = addrs.iter().map(SocketAddr::to_string).collect();
     let mut program = Program::new(env::current_exe()?);
     program.args(["node", &id.to_string()]).arg(dir.join(id.to_string())).arg(list.join(","));
-    Ok(Running(program.stderr(Stdio::null()).spawn()?))
+    let child = program.stderr(Stdio::null()).spawn()?;
+    Ok(DropGuard::new(child, |mut child| drop(child.kill().and_then(|()| child.wait()))))
 }
 
 #[expect(clippy::print_stdout, reason = "a program")]

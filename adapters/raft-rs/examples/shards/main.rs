@@ -13,6 +13,7 @@ pub(crate) mod node;
 
 use std::{
     env,
+    mem::DropGuard,
     path::Path,
     process::{self, Child, Command, Stdio},
     sync::atomic::{AtomicUsize, Ordering},
@@ -35,21 +36,13 @@ const CLIENTS: usize = 8;
 /// Writes per client.
 const WRITES: usize = 60;
 
-/// The process of a node.
-pub(crate) struct Process(Child);
+/// The process of a node. Dropping it sends SIGKILL, so the node cannot clean up.
+pub(crate) type Process = DropGuard<Child, fn(Child)>;
 
-impl Process {
-    /// The process exits when its standard input closes, so it never outlives its parent.
-    pub(crate) fn start(command: &mut Command) -> Result<Self> {
-        Ok(Self(command.stdin(Stdio::piped()).spawn()?))
-    }
-}
-
-impl Drop for Process {
-    /// Sends SIGKILL, so the node cannot clean up.
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
+/// The process exits when its standard input closes, so it never outlives its parent.
+pub(crate) fn spawn(command: &mut Command) -> Result<Process> {
+    let child = command.stdin(Stdio::piped()).spawn()?;
+    Ok(Process::new(child, |mut child| drop(child.kill().and_then(|()| child.wait()))))
 }
 
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "a program")]
@@ -59,7 +52,7 @@ fn main() -> Result {
         [] => {
             let (program, dir) = (env::current_exe()?, tempfile::tempdir()?);
             demonstrate(dir.path(), |id| {
-                Process::start(Command::new(&program).arg(dir.path()).arg(id.to_string()))
+                spawn(Command::new(&program).arg(dir.path()).arg(id.to_string()))
             })
         }
         [dir, command] if command == "init" => init(Path::new(dir)),

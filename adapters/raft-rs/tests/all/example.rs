@@ -130,7 +130,7 @@ fn acknowledged_writes_survive_a_split_and_killing_the_nodes() {
         let args = ["--exact", "example::node_with_shards", "--ignored", "--nocapture"];
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(args).env("SHARDS_DIR", dir.path()).env("SHARDS_ID", id.to_string());
-        shards::Process::start(command.stdout(Stdio::null()).stderr(Stdio::null()))
+        shards::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()))
     };
     shards::demonstrate(dir.path(), start).unwrap();
 
