@@ -5,7 +5,10 @@ pub use crate::fs::disk::{dirs::rename, owner::inherit_owner};
 #[cfg(windows)]
 pub use crate::fs::windows::rename;
 #[cfg(feature = "tools")]
-pub use crate::repair::{acknowledge::acknowledge_losses, inherit::inherit_losses};
+pub use crate::{
+    backup::source::{describe_files, pin},
+    repair::{acknowledge::acknowledge_losses, inherit::inherit_losses},
+};
 pub use crate::{
     clients::{HEAD_HAS_COMPANION, HEAD_HAS_ID, HEAD_SLOT, openraft::OpenraftSlots},
     cpu::prefetch::{PREFETCH_DISTANCE, prefetch_shared},

@@ -25,17 +25,17 @@
 mod completeness;
 pub(crate) mod copy;
 pub(crate) mod location;
+pub(crate) mod source;
 mod transfer;
 
 use std::{
-    any::Any,
     io,
     path::{Component, Path},
-    time::Duration,
 };
 
 use self::{
     copy::FileLocation,
+    source::pin,
     transfer::{BackupAttempt, LinkableFiles, copy_checked},
 };
 use crate::{
@@ -48,9 +48,6 @@ use crate::{
 
 /// How often a backup tries to produce a copy that verifies.
 const ATTEMPTS_MAX: usize = 5;
-/// How often, and at which interval, a backup tries to pin while the writer probes for pins.
-const PIN_ATTEMPTS_MAX: usize = 1000;
-const PIN_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A file that was copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -243,21 +240,6 @@ pub fn restore(
     Ok(Backup { files, shared: 0, report: verify(to, VerifyOptions::new(), &mut |_| {})? })
 }
 
-/// Describes the files that [`restore`] would copy from `from`. If `is_quick`, it reads none of them,
-/// and gives each the checksum 0.
-///
-/// # Errors
-/// `NotALog`, `Io`.
-#[doc(hidden)]
-pub fn describe_files(from: &dyn Fs, is_quick: bool) -> Result<Vec<CopiedFile>> {
-    let files = files_in_copy_order(&list_files(from)?).into_iter().flatten();
-    let describe = |file: LogFile| match is_quick {
-        true => Ok(CopiedFile::new(file.dir, file.name, file.len, 0)),
-        false => copy::checksum(file.at(from)),
-    };
-    files.map(describe).collect()
-}
-
 /// Records that `fs` comes from a backup, so that its first open records a lost vote. Call this
 /// before the first segment is copied.
 pub(crate) fn mark_as_copy(fs: &dyn Fs) -> Result<()> {
@@ -278,21 +260,6 @@ fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
     check_target_is_empty(to)?;
     to.make_dirs().map_err(|e| Error::io("make", to.root(), e))?;
     mark_as_copy(to)
-}
-
-/// [Pins](Fs::pin) a log, and retries while the writer probes for pins. For wal-tool.
-///
-/// # Errors
-/// As [`Fs::pin`].
-#[doc(hidden)]
-pub fn pin(fs: &dyn Fs) -> io::Result<Box<dyn Any + Send + Sync>> {
-    for _ in 1..PIN_ATTEMPTS_MAX {
-        match fs.pin() {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => fs.wait(PIN_INTERVAL),
-            other => return other,
-        }
-    }
-    fs.pin()
 }
 
 fn is_usable(report: &VerifyReport) -> bool {

@@ -62,7 +62,7 @@ impl Source {
 /// Errors are ignored, because the caller has to notice deleted files anyway.
 pub(crate) fn pin_briefly(fs: &dyn Fs) {
     if fs.lock_state().may_be_live()
-        && let Ok(pin) = hardlog::backup::pin(fs)
+        && let Ok(pin) = hardlog::internal::pin(fs)
     {
         let _ = thread::Builder::new().spawn(move || {
             thread::sleep(PIN_TIME);
