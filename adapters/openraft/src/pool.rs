@@ -11,6 +11,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt, io,
+    mem::DropGuard,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak},
     thread,
@@ -41,7 +42,7 @@ pub(crate) struct Pools([Arc<Queue>; 3]);
 type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
-struct Queue {
+pub(crate) struct Queue {
     state: Mutex<QueueState>,
     wake: Condvar,
 }
@@ -101,20 +102,14 @@ impl Pools {
             return false;
         }
         state.is_syncing = true;
-        let turn = SyncTurn(Arc::clone(queue));
+        let turn = SyncTurn::new(Arc::clone(queue), |queue| queue.lock().is_syncing = false);
         state.jobs.push_back(Box::new(move || sync(turn)));
         true
     }
 }
 
 /// Lets another worker sync when it is dropped, even after a panic.
-pub(crate) struct SyncTurn(Arc<Queue>);
-
-impl Drop for SyncTurn {
-    fn drop(&mut self) {
-        self.0.lock().is_syncing = false;
-    }
-}
+pub(crate) type SyncTurn = DropGuard<Arc<Queue>, fn(Arc<Queue>)>;
 
 impl Slot<'_> {
     pub(crate) fn submit(mut self, job: impl FnOnce() + Send + 'static) {

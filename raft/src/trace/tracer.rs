@@ -97,9 +97,7 @@ impl Tracer {
             match File::create_new(&at) {
                 Ok(file) => return Ok((Self::to_writer(file, header)?, at)),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    let mut name = path.as_ref().as_os_str().to_owned();
-                    name.push(format!(".{number}"));
-                    at = name.into();
+                    at = path.as_ref().with_added_extension(number.to_string());
                 }
                 Err(error) => return Err(error),
             }

@@ -131,10 +131,6 @@ impl Subkey {
 mod tests {
     use super::*;
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     /// The two vectors of the C2SP specification, one for each value of the top bit of *L*.
     #[test]
     fn xaes_matches_the_specification() {
@@ -150,7 +146,7 @@ mod tests {
             let key = Xaes::new(&Secret::take(&mut [byte; 32]).unwrap()).subkey(b"ABCDEFGHIJKL");
             let (nonce, mut data) = (*b"MNOPQRSTUVWX", *b"XAES-256-GCM");
             let tag = key.encrypt(nonce, associated.as_bytes(), &mut data);
-            assert_eq!([hex(&data), hex(&tag)].concat(), expected);
+            assert_eq!(hex::encode(data) + &hex::encode(tag), expected);
             assert!(!key.decrypt(nonce, b"other", &mut data.clone(), tag));
             assert!(key.decrypt(nonce, associated.as_bytes(), &mut data, tag));
             assert_eq!(&data, b"XAES-256-GCM");

@@ -5,6 +5,7 @@ use std::{
     cmp::Reverse,
     error::Error,
     fs, io,
+    mem::DropGuard,
     net::SocketAddr,
     path::Path,
     process::{Child, Command, Stdio},
@@ -24,21 +25,12 @@ use crate::{
 };
 
 /// A node's process, which is killed on drop.
-struct Running(Child);
+type Running = DropGuard<Child, fn(Child)>;
 
-impl Running {
-    /// Sends SIGKILL, so the node cannot clean up. The system releases its directory lock.
-    fn kill(&mut self) -> io::Result<()> {
-        self.0.kill()?;
-        self.0.wait().map(drop)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.kill();
-    }
+/// Sends SIGKILL, so the node cannot clean up. The system releases its directory lock.
+fn kill_node(node: &mut Child) -> io::Result<()> {
+    node.kill()?;
+    node.wait().map(drop)
 }
 
 fn start(index: usize, dir: &Path, addrs: &[SocketAddr]) -> io::Result<Running> {
@@ -46,7 +38,7 @@ fn start(index: usize, dir: &Path, addrs: &[SocketAddr]) -> io::Result<Running> 
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["node", &(index + 1).to_string()]);
     command.arg(dir.join(format!("n{}", index + 1))).arg(list.join(","));
-    Ok(Running(command.stderr(Stdio::null()).spawn()?))
+    Ok(Running::new(command.stderr(Stdio::null()).spawn()?, |mut node| drop(kill_node(&mut node))))
 }
 
 #[expect(clippy::print_stdout, reason = "a program")]
@@ -83,7 +75,7 @@ pub(crate) async fn run(dir: &Path) -> Result<(), Box<dyn Error>> {
             while written.load(Ordering::Relaxed) < before + 40 {
                 sleep(Duration::from_millis(1)).await;
             }
-            victims.iter().try_for_each(|victim| nodes[*victim].kill())?;
+            victims.iter().try_for_each(|victim| kill_node(&mut nodes[*victim]))?;
             println!("killed {victims:?} after {} writes", written.load(Ordering::Relaxed));
             for &victim in victims {
                 nodes[victim] = start(victim, dir, &addrs)?;
@@ -105,7 +97,7 @@ pub(crate) async fn run(dir: &Path) -> Result<(), Box<dyn Error>> {
     println!("all {written} acknowledged writes survived");
 
     let dir = dir.join("n1");
-    nodes[0].kill()?;
+    kill_node(&mut nodes[0])?;
     corrupt(&dir, &format!("{run}-{}", written - 20))?;
     if !is_damaged(&dir)? {
         return Err("verification did not detect the flipped bit".into());

@@ -2,7 +2,7 @@
 //!
 //! The writer runs inside the backup's own file system calls, so every interleaving is forced.
 
-use std::{any::Any, fmt, sync::Mutex};
+use std::{any::Any, fmt, sync::Mutex, time::Duration};
 
 use super::*;
 use crate::{

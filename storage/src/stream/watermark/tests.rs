@@ -1,6 +1,6 @@
 //! Handoffs between waiters and the sync thread. Each test forces its interleaving.
 
-use std::{sync::mpsc, thread};
+use std::{sync::mpsc, thread, time::Duration};
 
 use super::*;
 
@@ -37,9 +37,7 @@ fn contend(watermark: &Watermark, during_sync: &dyn Fn()) -> (Vec<Result<()>>, u
 }
 
 fn wait_until(condition: impl Fn() -> bool) {
-    while !condition() {
-        thread::yield_now();
-    }
+    assert!(hardlog_effort::holds_within(Duration::from_mins(1), condition));
 }
 
 /// Starts the sync thread, which returns the number of syncs that it ran.

@@ -29,7 +29,7 @@ use tempfile::TempDir;
 use super::{
     artifacts::{OWN_TRACE, keep},
     net::Net,
-    server::{DIR, SERVER_ARGS, ServerArgs, TEST, unhex},
+    server::{DIR, SERVER_ARGS, ServerArgs, TEST},
 };
 use crate::suites::harness::{Index, Servers, Term};
 
@@ -68,7 +68,7 @@ impl Checker {
             return Ok(());
         }
         let entry = rest.split_once(' ').and_then(|(index, data)| {
-            Some((index.parse::<Index>().ok()?, unhex(data)?)) //
+            Some((index.parse::<Index>().ok()?, Bytes::from(hex::decode(data).ok()?)))
         });
         let (index, data) = entry.ok_or_else(|| format!("malformed report {line:?}"))?;
         let last = applied.last_key_value().map_or(0, |(index, _)| *index);

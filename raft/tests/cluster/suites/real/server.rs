@@ -124,10 +124,6 @@ impl ServerArgs {
     }
 }
 
-pub(super) fn unhex(text: &str) -> Option<Bytes> {
-    hex::decode(text).ok().map(Bytes::from)
-}
-
 /// A state machine that stores its commands and reports each to the test.
 struct Reporter {
     applied: BTreeMap<u64, Bytes>,
@@ -161,7 +157,7 @@ impl StateMachine for Reporter {
         from.read_to_string(&mut text)?;
         let entry = |line: &str| {
             let (index, data) = line.strip_prefix("r ")?.split_once(' ')?;
-            Some((index.parse().ok()?, unhex(data)?))
+            Some((index.parse().ok()?, hex::decode(data).ok()?.into()))
         };
         let entries: Option<BTreeMap<_, _>> = text.lines().map(entry).collect();
         self.applied = entries.ok_or(io::ErrorKind::InvalidData)?;
@@ -218,7 +214,7 @@ fn execute(handle: &Handle, request: &str) -> Option<String> {
             let numbers = (status.snapshot, handle.log_bytes());
             format!("{} {leads} {} {} {error}", status.term, numbers.0, numbers.1)
         }
-        "submit" => submit(handle, unhex(rest)?),
+        "submit" => submit(handle, hex::decode(rest).ok()?.into()),
         "voters" => {
             let membership = handle.cluster().membership;
             membership.voters().iter().map(|id| format!("{id} ")).collect()
