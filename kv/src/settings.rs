@@ -13,7 +13,7 @@ pub(crate) mod file;
 pub(crate) mod values;
 
 use std::{
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -146,8 +146,7 @@ pub(crate) struct Settings {
     access: AccessSettings,
     #[command(flatten)]
     key_files: KeyFiles,
-    /// Compress new entries with LZ4. It can change at any start. Releases before 0.1.5 cannot
-    /// open an unencrypted log after that [default: false]
+    /// Compress new entries with LZ4. It can change at any start [default: false]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     compression: Option<bool>,
     /// The least severe events to print on standard error: error, warn, info or debug [default: info]
@@ -403,7 +402,7 @@ fn tls_files(files: [Option<PathBuf>; 3]) -> Result<Option<TlsFiles>, String> {
 }
 
 /// Parses one setting from the environment or the file as if it were a flag.
-fn parse(name: &str, value: &str) -> Result<Settings, String> {
+fn parse(name: &str, value: impl AsRef<OsStr>) -> Result<Settings, String> {
     // Reject other characters, so that a name cannot be parsed as a different argument.
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-') {
         let usual = name.to_lowercase().replace('_', "-");
@@ -418,7 +417,8 @@ fn parse(name: &str, value: &str) -> Result<Settings, String> {
     if name == "encryption-key" || name == "previous-encryption-key" {
         return Err(format!("{name} cannot be set: put the key in a file, and set {name}-file"));
     }
-    let parsed = SettingsParser::try_parse_from([format!("--{name}={value}")]);
+    let flag: OsString = [format!("--{name}=").as_ref(), value.as_ref()].into_iter().collect();
+    let parsed = SettingsParser::try_parse_from([&flag]);
     parsed.map(|parsed| parsed.settings).map_err(|error| {
         // The report continues with advice for a command line.
         let report = error.to_string();
@@ -426,7 +426,9 @@ fn parse(name: &str, value: &str) -> Result<Settings, String> {
         let first = first.strip_prefix("error: ").unwrap_or(first);
         match std::error::Error::source(&error) {
             // The first line then ends within the quoted value.
-            Some(cause) if value.contains('\n') => format!("{first}…' for '--{name}': {cause}"),
+            Some(cause) if flag.as_encoded_bytes().contains(&b'\n') => {
+                format!("{first}…' for '--{name}': {cause}")
+            }
             _ => first.to_owned(),
         }
     })

@@ -2,7 +2,10 @@
 //!
 //! As with passwords, every setting names a file, and none takes a key itself.
 
-use std::path::{Path, PathBuf};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 use hardlog::{MasterKey, internal::printable};
@@ -20,7 +23,7 @@ pub(crate) struct KeyFiles {
     /// Files with earlier master keys, separated by commas, to read a log that was written under
     /// one of them
     #[arg(long = "previous-encryption-key-file", value_name = "FILE", value_delimiter = ',')]
-    previous: Option<Vec<String>>,
+    previous: Option<Vec<OsString>>,
 }
 
 impl KeyFiles {
@@ -37,7 +40,7 @@ impl KeyFiles {
     /// Reads the keys for the log in `dir`, the current one first.
     pub(crate) fn load(&self, dir: &Path) -> Result<Vec<MasterKey>, Failure> {
         // An empty list, as in `previous-encryption-key-file = []`, arrives as one empty name.
-        let previous = self.previous.iter().flatten().map(|name| values::bare(name));
+        let previous = self.previous.iter().flatten().map(|name| values::bare_path(name));
         let previous: Vec<_> = previous.filter(|name| !name.is_empty()).map(Path::new).collect();
         if self.current.is_none() && !previous.is_empty() {
             return Err("previous-encryption-key-file needs encryption-key-file".into());

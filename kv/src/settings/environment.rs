@@ -5,7 +5,7 @@
 //! its name and its value have the form that Kubernetes generates.
 
 use std::{
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     net::IpAddr,
     path::{Path, PathBuf},
 };
@@ -28,20 +28,12 @@ pub(super) fn read(
             continue;
         };
         let place = |why| format!("environment, {PREFIX}{name}: {why}");
-        let text = match value.into_string() {
-            Ok(text) => text,
-            Err(path) if name == "CONFIG" => {
-                config = Some(PathBuf::from(path));
-                continue;
-            }
-            Err(_) => return Err(place("the value is not valid Unicode".to_owned())),
-        };
-        if is_of_kubernetes(name, &text) {
+        if is_of_kubernetes(name, &value.to_string_lossy()) {
             continue;
         }
         // `docker run --env-file` does not strip quotes. Strip them here, except from the log
         // directory: see `values::directory`.
-        let text = if name == "DIR" { &text } else { values::bare(&text) };
+        let text = if name == "DIR" { &*value } else { values::bare_path(&value) };
         // An empty list of previous keys is valid, and turns off no protection.
         if text.is_empty() && names_file(name) && name != "PREVIOUS_ENCRYPTION_KEY_FILE" {
             return Err(place("the value is empty; name a file, or unset the variable".to_owned()));
@@ -133,11 +125,12 @@ pub(crate) fn assignments(variables: impl Iterator<Item = (OsString, OsString)>)
 }
 
 /// Parses one variable. Passwords bypass the flag parser, whose errors quote the value.
-fn setting(name: &str, text: &str) -> Result<Settings, String> {
+fn setting(name: &str, text: &OsStr) -> Result<Settings, String> {
     let mut settings = Settings::default();
     let Some(field) = settings.access.secret(name) else {
         return parse(&name.to_lowercase().replace('_', "-"), text);
     };
+    let text = text.to_str().ok_or("the value is not valid Unicode")?;
     *field = Some(Secret::Value(Password::new(text).map_err(|why| why.to_string())?));
     Ok(settings)
 }

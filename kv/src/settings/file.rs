@@ -1,13 +1,8 @@
 //! Reads settings from a TOML file in UTF-8, or in UTF-16 with a byte order mark, and with LF, CR LF
 //! or CR line endings.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::Path,
-};
+use std::{fs::File, io::Read, path::Path};
 
-use encoding_rs_io::DecodeReaderBytesBuilder;
 use toml::de::{DeTable, DeValue};
 
 use super::{Settings, parse};
@@ -25,26 +20,18 @@ pub(super) fn read(path: &Path) -> Result<Settings, String> {
 
 /// Reads a text file of up to `len_max` bytes. An error never includes the file's contents.
 pub(crate) fn text(path: &Path, len_max: u64) -> Result<String, String> {
-    let read = || -> io::Result<Vec<u8>> {
-        let (mut bytes, mut file) = (Vec::new(), File::open(path)?.take(len_max + 1));
-        let mut decoder = DecodeReaderBytesBuilder::new();
-        decoder.utf8_passthru(true).strip_bom(true).build(&mut file).read_to_end(&mut bytes)?;
-        if file.limit() == 0 {
-            return Err(io::Error::other(format!("the file is longer than {len_max} bytes")));
-        }
-        Ok(bytes)
-    };
-    let bytes = read().map_err(|error| error.to_string())?;
-    let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    // The decoder replaces invalid UTF-16, and passes the zeros of UTF-16 without a mark.
-    let valid = valid.split(['\u{fffd}', '\0']).next().unwrap_or_default();
-    if valid.len() < bytes.len() {
-        let line = valid.matches('\n').count() + 1;
-        return Err(format!(
-            "line {line}: a control character or invalid text: save the file as UTF-8"
-        ));
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(len_max + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? as u64 > len_max {
+        return Err(format!("the file is longer than {len_max} bytes"));
     }
-    Ok(valid.to_owned())
+    let (text, _, is_invalid) = encoding_rs::UTF_8.decode(&bytes);
+    // The decoder replaces what is invalid, and passes the zeros of UTF-16 without a mark.
+    let Some(at) = text.find(|c| c == '\0' || is_invalid && c == '\u{fffd}') else {
+        return Ok(text.into_owned());
+    };
+    let line = text[..at].matches('\n').count() + 1;
+    Err(format!("line {line}: a control character or invalid text: save the file as UTF-8"))
 }
 
 fn settings(text: &str) -> Result<Settings, String> {
@@ -64,7 +51,7 @@ fn settings(text: &str) -> Result<Settings, String> {
         let before = text.get(..name.span().start).unwrap_or_default();
         let line = before.matches('\n').count() + 1;
         let found = value_text(name.get_ref(), value.get_ref())
-            .and_then(|value| parse(name.get_ref(), &value))
+            .and_then(|value| parse(name.get_ref(), value))
             .map_err(|why| format!("line {line}: {why}"))?;
         settings = settings.or(found);
     }
@@ -152,6 +139,7 @@ mod tests {
 
     #[test]
     fn invalid_encodings_and_oversized_files_are_rejected() {
+        assert!(saved("# Gr\u{fffd}e is valid UTF-8\n".as_bytes()).is_ok());
         let error = saved(b"tick = 20\ndir = \"gr\xf6\xdfe\"\n").unwrap_err();
         assert!(error.contains("line 2") && error.contains("UTF-8"), "{error}");
         for utf_16 in [&b"\xff\xfe#\0i"[..], b"\xff\xfe#\0\0\xd8c\0", b"#\0a\0"] {

@@ -220,6 +220,15 @@ fn quotes_in_variables_are_stripped_except_from_the_log_directory() {
 }
 
 #[test]
+#[cfg(unix)]
+fn a_path_in_a_variable_need_not_be_unicode() {
+    let path = <OsString as std::os::unix::ffi::OsStringExt>::from_vec(b"gr\xf6".into());
+    let names = ["DIR", "PASSWORD_FILE", "PREVIOUS_ENCRYPTION_KEY_FILE"];
+    let variables = names.map(|name| (format!("HARDLOG_KV_{name}").into(), path.clone()));
+    assert_eq!(environment::read(variables.into_iter()).unwrap().0.dir, Some(path.into()));
+}
+
+#[test]
 fn the_manual_names_every_setting() {
     let page = include_str!("../../docs/reference.md");
     for setting in SettingsParser::command().get_arguments().filter_map(clap::Arg::get_long) {

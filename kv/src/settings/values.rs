@@ -3,6 +3,7 @@
 //! Each function parses one kind of value from any source. Errors show the expected form.
 
 use std::{
+    ffi::OsStr,
     net::{Ipv4Addr, SocketAddr},
     ops::RangeInclusive,
     path::Path,
@@ -17,6 +18,11 @@ use tracing::Level;
 pub(super) fn bare(text: &str) -> &str {
     let text = text.trim();
     without_quotes(text).unwrap_or(text).trim()
+}
+
+/// Like [`bare`], but leaves a path that is not Unicode as it is.
+pub(super) fn bare_path(path: &OsStr) -> &OsStr {
+    path.to_str().map_or(path, |text| bare(text).as_ref())
 }
 
 /// Returns the text between the quotes, if `text` is quoted.
