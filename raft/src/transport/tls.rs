@@ -23,6 +23,7 @@ use std::{
     time::Duration,
 };
 
+use hardlog::internal::printable;
 use rustls::{
     CertificateError as Why, ClientConfig, ClientConnection, Error as RustlsError, RootCertStore,
     ServerConfig, ServerConnection, StreamOwned,
@@ -121,9 +122,9 @@ impl Tls {
     /// its contents are unsuitable.
     pub fn from_files(authority: &Path, chain: &Path, key: &Path) -> Result<Self, TlsError> {
         let names = Names {
-            authority: authority.display().to_string(),
-            certificate: chain.display().to_string(),
-            key: key.display().to_string(),
+            authority: printable(authority),
+            certificate: printable(chain),
+            key: printable(key),
         };
         let (authority, chain) = (files::certificates(authority)?, files::certificates(chain)?);
         Self::named(names, authority, &chain, &files::key(key)?)

@@ -26,6 +26,8 @@ const BAR: &str =
 const SPINNER: &str = "{spinner} wal-tool: {msg} {elapsed}";
 /// The time between two frames of the spinner.
 const TICK: Duration = Duration::from_millis(200);
+/// Starts a colour in the text of [`Out::styled`]. No name can contain the zero byte.
+const STYLE_START: &str = "\0\x1b[";
 /// The terminal width that text output is designed for.
 pub(crate) const COLUMNS: usize = 80;
 /// Size of the output buffer, in bytes.
@@ -44,8 +46,6 @@ pub(crate) enum Style {
 }
 
 impl Style {
-    const ALL: [Self; 5] = [Self::Good, Self::Warn, Self::Bad, Self::Strong, Self::Quiet];
-
     const fn code(self) -> &'static str {
         match self {
             Self::Good => "32",
@@ -158,11 +158,12 @@ impl Out {
     /// Prints a line of text. It may contain names and stored text, so everything that a terminal
     /// would obey is escaped, except for the sequences of [`Self::styled`].
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
-        let mut text = printable(text);
-        if self.colour {
-            for code in Style::ALL.map(Style::code).into_iter().chain(["0"]) {
-                text = text.replace(&format!(r"\u{{1b}}[{code}m"), &format!("\x1b[{code}m"));
-            }
+        let mut pieces = text.split(STYLE_START).map(printable);
+        let mut text = pieces.next().unwrap_or_default();
+        for piece in pieces {
+            let is_style =
+                piece.trim_start_matches(|c| matches!(c, '0'..='9' | ';')).starts_with('m');
+            text.extend([if self.colour && is_style { "\x1b[" } else { r"\u{0}\u{1b}[" }, &piece]);
         }
         self.unless_closed(|to| writeln!(to, "{text}"))
     }
@@ -252,7 +253,8 @@ impl Out {
 
     /// Returns `text` highlighted with `style`, or unchanged if colour is disabled.
     pub(crate) fn styled(&self, style: Style, text: &str) -> String {
-        if self.colour { format!("\x1b[{}m{text}\x1b[0m", style.code()) } else { text.to_owned() }
+        let (start, code) = (STYLE_START, style.code());
+        if self.colour { format!("{start}{code}m{text}{start}0m") } else { text.to_owned() }
     }
 
     /// Returns whether the output goes to standard output rather than to memory.

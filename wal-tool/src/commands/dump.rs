@@ -494,11 +494,13 @@ impl Printer<'_> {
             write!(line, " tag {}", id.tag)?;
         }
         write!(line, "  {} bytes  ", payload.len())?;
+        // This line bypasses `Out::line`, which would remove the zero bytes.
+        let styled = |style, word: &str| self.out.styled(style, word).replace('\0', "");
         if liveness != Liveness::Live {
-            write!(line, "{}  ", self.out.styled(Style::Warn, &liveness.name().to_uppercase()))?;
+            write!(line, "{}  ", styled(Style::Warn, &liveness.name().to_uppercase()))?;
         }
         if !sound {
-            line.extend_from_slice(self.out.styled(Style::Bad, "BAD  ").as_bytes());
+            line.extend_from_slice(styled(Style::Bad, "BAD  ").as_bytes());
         }
         match (decoded, self.args.value) {
             (Some(decoded), _) => line.extend_from_slice(decoded.as_bytes()),

@@ -41,7 +41,7 @@ fn control_characters_in_the_names_of_stray_files_are_escaped() {
 
 #[test]
 fn the_name_of_the_directory_is_escaped() {
-    const NAME: &str = "n\x1b[2J\u{202e}\nADVICE";
+    const NAME: &str = "n\x1b[2J\u{202e}\nADVICE\x1b[32m\\u{1b}[0m";
     let home = drills::set_up(&[(NAME, logs::bad_payload())]);
     for command in ["status", "verify", "groups", "repair", "repair n1"] {
         for colour in ["--color=never", "--color=always"] {
@@ -49,8 +49,14 @@ fn the_name_of_the_directory_is_escaped() {
             tool.args(command.split(' ')).args([NAME, colour]).current_dir(&home);
             let output = tool.output().expect("the tool runs");
             let text = text(&output.stdout) + &text(&output.stderr);
-            assert!(text.contains(r"n\u{1b}[2J\u{202e}\nADVICE"), "{command}: {text:?}");
-            assert!(!["\x1b[2J", "\u{202e}"].iter().any(|raw| text.contains(raw)), "{text:?}");
+            assert!(
+                text.contains(r"n\u{1b}[2J\u{202e}\nADVICE\u{1b}[32m\u{1b}[0m"),
+                "{command}: {text:?}"
+            );
+            assert!(
+                !["\x1b[2J", "\u{202e}", "\0"].iter().any(|raw| text.contains(raw)),
+                "{text:?}"
+            );
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::{fs::File, io::Read, path::Path};
 
+use hardlog::internal::printable;
 use rustls::pki_types::{
     CertificateDer, PrivateKeyDer,
     pem::{self, PemObject},
@@ -25,20 +26,20 @@ enum Wanted {
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = read(path, Wanted::Certificate)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    found.map_err(|source| TlsError::Pem { path: path.display().to_string(), source })
+    found.map_err(|source| TlsError::Pem { path: printable(path), source })
 }
 
 pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let bytes = read(path, Wanted::Key)?;
     PrivateKeyDer::from_pem_slice(&bytes)
-        .map_err(|source| TlsError::Pem { path: path.display().to_string(), source })
+        .map_err(|source| TlsError::Pem { path: printable(path), source })
 }
 
 /// Reads a file and checks that it contains the wanted kind of object. Strips any byte order mark,
 /// and the whitespace around each line. Lines can end with LF, CR LF or CR.
 fn read(path: &Path, wanted: Wanted) -> Result<Vec<u8>, TlsError> {
-    let name = path.display();
-    let failed = |error| TlsError::Pem { path: name.to_string(), source: pem::Error::Io(error) };
+    let name = printable(path);
+    let failed = |error| TlsError::Pem { path: name.clone(), source: pem::Error::Io(error) };
     if path.is_dir() {
         return Err(TlsError::Unusable(format!("{name} is a directory, not a file")));
     }
