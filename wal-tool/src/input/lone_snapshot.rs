@@ -81,10 +81,10 @@ pub(crate) fn find(
 /// Opens a snapshot file.
 pub(crate) fn open(file: &Path, keys: &[MasterKey]) -> Result<SnapshotReader, Failure> {
     let dir = file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
-    let name = file.file_name().unwrap_or_default().to_string_lossy();
-    SnapshotReader::open_file(&DiskFs::new(dir), &name, keys).map_err(|error| {
-        let is_index = matches!(classify(Dir::Root, &name), Classified::Index(_));
-        if is_index || SingleSegmentFs::new(DiskFs::new(dir), &name).is_ok() {
+    let name = super::source::file_name(file)?;
+    SnapshotReader::open_file(&DiskFs::new(dir), name, keys).map_err(|error| {
+        let is_index = matches!(classify(Dir::Root, name), Classified::Index(_));
+        if is_index || SingleSegmentFs::new(DiskFs::new(dir), name).is_ok() {
             return Failure::Usage(format!(
                 "cannot read {} as a snapshot: it is a segment or its index; name the log's \
                  directory or a snapshot file",

@@ -33,21 +33,24 @@ pub(crate) enum Source {
     File(SingleSegmentFs<DiskFs>),
 }
 
+/// Returns the name of a single file, which the engine takes only in UTF-8.
+pub(crate) fn file_name(path: &Path) -> Result<&str, Failure> {
+    let why = || format!("cannot open {}: its name is not UTF-8; rename the file", path.display());
+    path.file_name().and_then(|name| name.to_str()).ok_or_else(|| Failure::Usage(why()))
+}
+
 impl Source {
     /// Determines whether `path` is a file or a directory. Opens no files in a directory.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
-        let Some(name) = path.file_name().filter(|_| is_file) else {
+        if !is_file {
             return Ok(Self::Dir(DiskFs::new(path)));
-        };
+        }
         let dir = match path.parent() {
             Some(dir) if dir != Path::new("") => dir.to_path_buf(),
             _ => PathBuf::from("."),
         };
-        let name = name.to_str().ok_or_else(|| {
-            Failure::Usage(format!("{}: the file name is not UTF-8", path.display()))
-        })?;
-        Ok(Self::File(SingleSegmentFs::new(DiskFs::new(dir), name)?))
+        Ok(Self::File(SingleSegmentFs::new(DiskFs::new(dir), file_name(path)?)?))
     }
 
     pub(crate) fn fs(&self) -> &dyn Fs {
