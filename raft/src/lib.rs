@@ -49,8 +49,6 @@
 // These lints keep the core pure. `core/mod.rs` enables them; other modules may do I/O.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
-// A hidden module is public because it was released. Each of its items that applications need has
-// one page, at the root or in another module.
 mod applier;
 mod apply_queue;
 mod boot;

@@ -197,7 +197,7 @@ impl Options {
     /// [keys](Self::keys), each is compressed on its own.
     ///
     /// The option can change at any open. Once an unencrypted log has been opened with it, it needs
-    /// a build with that feature, and releases before 0.1.5 refuse it.
+    /// a build with that feature.
     ///
     /// Compressed lengths reveal something about the contents, even in an encrypted log. Leave
     /// compression off if an entry mixes secrets with untrusted input.
