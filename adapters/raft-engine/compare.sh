@@ -21,6 +21,7 @@ name = "readys"
 edition = "2024"
 
 [dependencies]
+procfs = { version = "0.18", default-features = false }
 protobuf = "2"
 raft-engine = $2
 

@@ -25,7 +25,6 @@ pub(crate) fn measure<T>(work: impl FnOnce() -> T) -> (T, Cost) {
 }
 
 fn reads() -> [u64; 2] {
-    let text = std::fs::read_to_string("/proc/self/io").unwrap();
-    let value = |name| text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-    ["syscr: ", "rchar: "].map(|name| value(name).parse().unwrap())
+    let io = procfs::process::Process::myself().unwrap().io().unwrap();
+    [io.syscr, io.rchar]
 }

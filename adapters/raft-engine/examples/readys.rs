@@ -95,15 +95,9 @@ fn main() -> Result<()> {
     };
     run()?;
     let rate = count as f64 / run()?.as_secs_f64();
-    let memory = peak_memory_kib()? >> 10;
+    let memory = procfs::process::Process::myself()?.status()?.vmhwm.unwrap_or(0) >> 10;
     println!("{rate:.0}/s; MiB on disk {}, in memory {memory}", peak >> 20);
     std::process::exit(0)
-}
-
-fn peak_memory_kib() -> Result<u64> {
-    let text = fs::read_to_string("/proc/self/status")?;
-    let value = text.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
-    Ok(value.ok_or("/proc/self/status has no VmHWM")?.parse()?)
 }
 
 fn disk_usage(path: &Path) -> u64 {

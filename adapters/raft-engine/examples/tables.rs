@@ -19,6 +19,7 @@
 
 use std::{error::Error, fs, io::Write, os::unix::fs::MetadataExt, path::Path};
 
+use procfs::process::Process;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 
@@ -110,7 +111,8 @@ fn main() -> Result<()> {
             _ => write_tables(&engine, load, &rows)?,
         };
         let cpu = cpu_millis()? - started;
-        println!("written {} MiB, CPU {cpu} ms, peak {} MiB", written_len()? >> 20, peak >> 20);
+        let written = Process::myself()?.io()?.wchar >> 20;
+        println!("written {written} MiB, CPU {cpu} ms, peak {} MiB", peak >> 20);
     } else {
         let count = read_all(&engine)?;
         println!("restart with {count} entries: CPU {} ms", cpu_millis()? - started);
@@ -252,18 +254,9 @@ fn read_all(engine: &Engine) -> Result<usize> {
     Ok(count)
 }
 
-/// The user and system time, which Linux reports in hundredths of a second.
 fn cpu_millis() -> Result<u64> {
-    let text = fs::read_to_string("/proc/self/stat")?;
-    let (_, after_name) = text.rsplit_once(')').ok_or("/proc/self/stat has no name")?;
-    let times = after_name.split_whitespace().skip(11).take(2);
-    times.map(|ticks| Ok(10 * ticks.parse::<u64>()?)).sum()
-}
-
-fn written_len() -> Result<u64> {
-    let text = fs::read_to_string("/proc/self/io")?;
-    let value = text.lines().find_map(|line| line.strip_prefix("wchar: "));
-    Ok(value.ok_or("/proc/self/io has no wchar")?.parse()?)
+    let stat = Process::myself()?.stat()?;
+    Ok((stat.utime + stat.stime) * 1000 / procfs::ticks_per_second())
 }
 
 fn disk_usage(path: &Path) -> u64 {

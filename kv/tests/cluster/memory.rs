@@ -26,13 +26,11 @@ fn snapshot(cluster: &TestCluster, id: u64) {
 }
 
 fn peak_mib(cluster: &TestCluster, id: u64) -> u64 {
-    status_kib(cluster.nodes.process_id(id).unwrap(), "VmHWM:") >> 10
+    status(cluster.nodes.process_id(id).unwrap()).vmhwm.unwrap() >> 10
 }
 
-fn status_kib(process: u32, field: &str) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
-    line.split_whitespace().next().unwrap().parse::<u64>().unwrap()
+fn status(process: u32) -> procfs::process::Status {
+    procfs::process::Process::new(process.cast_signed()).unwrap().status().unwrap()
 }
 
 #[test]
@@ -55,7 +53,7 @@ fn requests_to_a_node_without_monitoring_leave_no_memory_behind() {
             socket.read_exact(&mut replies).unwrap();
             assert!(replies.ends_with(b":0\r\n"));
         }
-        status_kib(node.0.id(), "RssAnon:")
+        status(node.0.id()).rssanon.unwrap()
     };
     let before = read_thousands(30);
     let after = read_thousands(250);

@@ -76,11 +76,8 @@ impl Backup {
 
     /// The process state: `T` if stopped, `Z` after it exited.
     fn state(&self) -> char {
-        let stat =
-            fs::read_to_string(format!("/proc/{}/stat", self.0.0.id())).expect("read the file");
-        stat.rsplit_once(") ")
-            .and_then(|(_, rest)| rest.chars().next())
-            .expect("the stat line has a process state")
+        let process = procfs::process::Process::new(self.0.0.id().cast_signed());
+        process.and_then(|process| process.stat()).expect("read the state").state
     }
 }
 
