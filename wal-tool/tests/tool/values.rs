@@ -6,7 +6,7 @@ use std::{
 };
 
 use hardlog_effort::{files::tree, payloads::Payloads};
-use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
+use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize, Resolution};
 use serde_json::json;
 
 use crate::{code, drills, keys, text, tool};
@@ -149,6 +149,10 @@ fn a_repair_rebuilds_a_companion_that_has_lost_no_entry() {
     bytes[8192..8224].fill(0);
     fs::write(&newest, bytes).expect("write the segment");
     drills::apply(home, "repair n1");
+    // The advice continues with `hardlog-resolve --accept-loss`, and discards no region.
+    let config = Config { dir: home.join("n1").display().to_string(), ..Config::default() };
+    let resolution = Resolution { accepts_loss: true, ..Resolution::default() };
+    Engine::resolve(config.clone(), config.to_options(), &resolution).expect("keep the region");
     assert_eq!(text(&tool(home, "values n1").stdout), before);
 }
 
