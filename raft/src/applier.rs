@@ -391,9 +391,7 @@ impl SnapshotJob {
         // node's own requests keep them too, because a full disk needs their space for the next one.
         if self.requester == Requester::Application
             && self.configuration.membership.voters().iter().count() > 1
-            && let Err(error) = store
-                .superseding_mark(mark.id.index)
-                .and_then(|id| id.map(|id| store.remove_older(id, 1)).transpose())
+            && let Err(error) = store.remove_superseded(mark.id.index)
         {
             tracing::warn!(%error, "failed to delete older snapshots; take a snapshot again");
         }

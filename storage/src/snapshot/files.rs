@@ -36,7 +36,7 @@ const NAME_TRIES: u32 = 1000;
 const CACHED_MIN: usize = 64;
 
 /// Snapshot files and their lengths.
-pub(super) type Listing = BTreeMap<SnapshotName, u64>;
+pub(crate) type Listing = BTreeMap<SnapshotName, u64>;
 
 /// The `snapshots/` directory.
 #[derive(Debug)]

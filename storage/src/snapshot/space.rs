@@ -11,10 +11,7 @@ use std::{
 };
 
 use crate::{
-    batch::groups::GroupNumber,
-    directory::WritePermit,
-    entry::{EntryId, Index},
-    fs::is_full,
+    batch::groups::GroupNumber, directory::WritePermit, entry::Index, error::Result, fs::is_full,
 };
 
 /// A write or another snapshot can take what a pass has freed, so there is a second one.
@@ -37,17 +34,20 @@ pub(crate) enum Effort {
 /// A snapshot's group, what the log is to give up for it, and the bytes that it needs.
 pub(crate) type Need = (GroupNumber, Effort, u64);
 
+/// What the log calls at some point of its work for a snapshot.
+pub(crate) type Hook<'a> = &'a mut dyn FnMut();
+
 /// The open log that shares its directory with the snapshots. The caller holds none of its locks.
 pub(crate) trait Owner: fmt::Debug + Send + Sync {
     /// Frees space for a snapshot, and calls `keep`, which may allocate it. The log takes only what
     /// it needs until the result is dropped. Returns `None` if it is closed.
-    fn yield_space(&self, need: Need, keep: &mut dyn FnMut()) -> Option<Arc<()>>;
+    fn yield_space(&self, need: Need, keep: Hook<'_>) -> Option<Arc<()>>;
 
     /// Tells it that a snapshot of `group` has got its final name.
     fn record_commit(&self, group: GroupNumber);
 
-    /// The mark of `group`, if it is at `index_min` or later and older snapshots may be deleted now.
-    fn proven_mark(&self, group: GroupNumber, index_min: Index) -> Option<EntryId>;
+    /// Does `SnapshotStore::remove_superseded`, and calls `before` ahead of a deletion.
+    fn remove_superseded(&self, group: GroupNumber, min: Index, before: Hook<'_>) -> Result<()>;
 }
 
 /// One snapshot's claim on the space that the log has given up for it, if any.

@@ -305,23 +305,15 @@ impl SnapshotStore {
         self.remove_obsolete(&[(self.group, Some(newest_marked))].into(), kept)
     }
 
-    /// Returns the marked snapshot if it is at `index_min` or later, and there are older ones that
-    /// [`Self::remove_older`] may delete now. Waits for the disk. A hold or a backup defers deletions.
+    /// Deletes the snapshots before the marked one, if that is at `index_min` or later, is durably
+    /// marked and verifies. Waits for the disk. During a hold or a backup, this does nothing.
     ///
     /// # Errors
-    /// Those of [`Self::verify`] for the marked snapshot.
+    /// `Io`, or those of [`Self::verify`] for the marked snapshot.
     #[doc(hidden)]
-    pub fn superseding_mark(&self, index_min: Index) -> Result<Option<EntryId>> {
+    pub fn remove_superseded(&self, index_min: Index) -> Result<()> {
         let owner = self.files.owner.get().and_then(Weak::upgrade);
-        let proven_mark = || owner.as_ref()?.proven_mark(self.group, index_min);
-        let marked = proven_mark();
-        let oldest = self.listing()?.into_keys().next();
-        let Some(marked) = marked.filter(|id| oldest.is_some_and(|it| it.index < id.index)) else {
-            return Ok(None);
-        };
-        self.verify(marked)?;
-        // A hold or a backup may have begun meanwhile.
-        Ok(proven_mark().filter(|id| *id == marked))
+        owner.map_or(Ok(()), |owner| owner.remove_superseded(self.group, index_min, &mut || ()))
     }
 
     /// The file length of the newest snapshot, or 0 if there is none or that is unknown.
@@ -408,7 +400,7 @@ impl SnapshotStore {
     }
 
     /// Returns this group's snapshot files.
-    pub(super) fn listing(&self) -> Result<Listing> {
+    pub(crate) fn listing(&self) -> Result<Listing> {
         self.files.with_listing(|all| {
             all.range(SnapshotName::all_of(self.group)).map(|(name, len)| (*name, *len)).collect()
         })

@@ -25,6 +25,11 @@ pub(crate) const ALL_GROUPS: RangeInclusive<GroupNumber> = 0..=GroupNumber::MAX;
 const GROUPS_PER_STEP: usize = 8;
 
 impl Deleter {
+    /// Every deletion holds the result. `None` means that an older snapshot is being marked.
+    pub(crate) fn exclude_late_marks(&self) -> Option<impl Sized> {
+        if_free(self.late_marks.try_write())
+    }
+
     /// Deletes the obsolete snapshots of `groups` without holding the writer lock, until `continues`
     /// returns false after a step. Returns the first group that it has not reached, if any.
     pub(crate) fn delete_snapshots(
@@ -33,8 +38,7 @@ impl Deleter {
         mut continues: impl FnMut() -> bool,
     ) -> Option<GroupNumber> {
         loop {
-            // While a late mark is being written, the deletion is left for later.
-            let no_late_mark = if_free(self.late_marks.try_write())?;
+            let no_late_mark = self.exclude_late_marks()?;
             let obsolete =
                 self.take_snapshots(&mut self.core.writer(), groups.clone(), GROUPS_PER_STEP);
             let last = *obsolete.last_key_value()?.0;
@@ -53,7 +57,7 @@ impl Deleter {
 
     /// Deletes all obsolete snapshots under the writer lock, for a log without a worker.
     pub(crate) fn delete_snapshots_locked(&self, writer: &mut Writer) {
-        let Some(_no_late_mark) = if_free(self.late_marks.try_write()) else { return };
+        let Some(_no_late_mark) = self.exclude_late_marks() else { return };
         let obsolete = self.take_snapshots(writer, ALL_GROUPS, usize::MAX);
         writer.retention.retry_snapshots(self.unlink_snapshots(obsolete));
     }

@@ -6,13 +6,13 @@ use super::{Proof, Reclamation};
 use crate::{
     batch::groups::GroupNumber,
     core::{Writer, reserve::SpaceReserve},
-    entry::{EntryId, Index},
+    entry::Index,
     error::Result,
-    snapshot::space::{Effort, Need, Owner},
+    snapshot::space::{Effort, Hook, Need, Owner},
 };
 
 impl Owner for Reclamation {
-    fn yield_space(&self, (group, effort, len): Need, keep: &mut dyn FnMut()) -> Option<Arc<()>> {
+    fn yield_space(&self, (group, effort, len): Need, keep: Hook<'_>) -> Option<Arc<()>> {
         let core = self.rotation.core();
         let claim = core.with_space(|space, stream| {
             // A snapshot can outlive the directory lock.
@@ -24,12 +24,9 @@ impl Owner for Reclamation {
         let result = match effort {
             Effort::SpareFiles => Ok(()),
             Effort::Obsolete | Effort::Pass => self.reclaim_for_snapshot(effort, len),
+            // If an append took this space, no later snapshot might fit, and so no trim follow.
             Effort::OlderSnapshots => {
-                let store = core.snapshots.of_group(group);
-                let marked = store.superseding_mark(0);
-                // If an append took this space, no later snapshot might fit, and so no trim follow.
-                writer = Some(core.slow_writer());
-                marked.and_then(|id| id.map_or(Ok(0), |id| store.remove_older(id, 1))).map(drop)
+                self.remove_superseded(group, 0, &mut || writer = Some(core.slow_writer()))
             }
         };
         keep();
@@ -53,14 +50,30 @@ impl Owner for Reclamation {
         }
     }
 
-    fn proven_mark(&self, group: GroupNumber, index_min: Index) -> Option<EntryId> {
-        let core = self.rotation.core();
-        let id = core.writer().groups.log(group)?.newest().state.mark?.id;
-        let is_proven = id.index >= index_min
-            && self.reclaim_for_snapshot(Effort::Obsolete, 0).is_ok()
-            && !core.writer().retention.has_unproven_snapshots(&(group..=group))
-            && !self.rotation.deleter().is_deferred(core.is_full());
-        is_proven.then_some(id)
+    fn remove_superseded(&self, group: GroupNumber, min: Index, before: Hook<'_>) -> Result<()> {
+        let (core, deleter) = (self.rotation.core(), self.rotation.deleter());
+        let store = core.snapshots.of_group(group);
+        let mark = |writer: &Writer| Some(writer.groups.log(group)?.newest().state.mark?.id);
+        let oldest = store.listing()?.into_keys().next().map_or(Index::MAX, |name| name.index);
+        let marked = mark(&core.writer()).filter(|id| id.index >= min && id.index > oldest);
+        let Some(marked) = marked else { return Ok(()) };
+        self.reclaim_for_snapshot(Effort::Obsolete, 0)?;
+        let is_proven = |writer: &Writer| {
+            mark(writer) == Some(marked)
+                && !writer.retention.has_unproven_snapshots(&(group..=group))
+                && !deleter.is_deferred(writer.space.is_full())
+        };
+        if !is_proven(&core.writer()) {
+            return Ok(());
+        }
+        store.verify(marked)?;
+        // A hold, a backup or the mark of an older snapshot may have come meanwhile.
+        let no_late_mark = deleter.exclude_late_marks();
+        if no_late_mark.is_some() && is_proven(&core.writer()) {
+            before();
+            store.remove_older(marked, 1)?;
+        }
+        Ok(())
     }
 }
 

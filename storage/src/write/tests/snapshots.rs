@@ -201,13 +201,19 @@ fn older_snapshots_are_given_up_only_for_a_mark_that_survives_a_power_cut() {
     let older = take(&mut log);
     log.mark_snapshot(older).unwrap();
     let newer = take(&mut log);
-    assert_eq!(log.snapshots().superseding_mark(newer.id.index).unwrap(), None, "it is not marked");
+    let left = |log: &Log| {
+        log.snapshots().remove_superseded(newer.id.index).unwrap();
+        fs.names(Dir::Snapshots).len()
+    };
+    assert_eq!(left(&log), 2, "it is not marked");
     log.mark_snapshot(newer).unwrap();
     let hold = log.wal().hold();
-    assert_eq!(log.snapshots().superseding_mark(newer.id.index).unwrap(), None);
+    assert_eq!(left(&log), 2, "deletions are held");
     drop(hold);
-    assert_eq!(log.snapshots().superseding_mark(newer.id.index).unwrap(), Some(newer.id));
-    assert_eq!(log.snapshots().remove_older(newer.id, 1).unwrap(), 1);
+    let late = log.wal().deleter.exclude_late_marks();
+    assert_eq!(left(&log), 2, "the lock of late marks is taken");
+    drop(late);
+    assert_eq!(left(&log), 1);
     let (model, rng) = (crate::fs::sim::Model::Strict, &mut crate::fs::sim::Rng::new(1));
     for image in fs.crash_images(model, 8, rng) {
         let (log, _) = Log::open_on(Arc::new(image.fs), options(4 * MIB)).unwrap();
