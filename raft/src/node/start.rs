@@ -249,7 +249,7 @@ impl NodeContext {
             queue,
             reader: log.reader(),
             store: log.snapshots(),
-            space_watch: SpaceWatch::new(log.syncer()),
+            space_watch: SpaceWatch::new(&log),
             status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
             snapshot_trigger,

@@ -208,7 +208,7 @@ impl TestCluster {
             queue,
             reader: log.reader(),
             store: log.snapshots(),
-            space_watch: SpaceWatch::new(log.syncer()),
+            space_watch: SpaceWatch::new(&log),
             status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
             snapshot_trigger: self.snapshot_trigger(job_sender, Arc::clone(&busy)),

@@ -199,7 +199,7 @@ impl NodeProcess {
             queue,
             reader: log.reader(),
             store: log.snapshots(),
-            space_watch: SpaceWatch::new(log.syncer()),
+            space_watch: SpaceWatch::new(&log),
             status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
             snapshot_trigger,
