@@ -108,6 +108,9 @@ impl Boot {
         if found.is_stale() || is_repaired(log) {
             boot.rewrite_slots(log)?;
         }
+        if boot.restriction.is_none() {
+            snapshot::remove_unmarked(log, usable);
+        }
         skip::skip_lost_indexes(&mut boot, machine, log, id)?;
         Ok(boot)
     }

@@ -35,6 +35,25 @@ pub(super) fn has_entry_of(log: &Log, id: EntryId) -> bool {
     LogStart { first: log.first_log_index(), marked, id_at }.has_entry_of(id) == Some(true)
 }
 
+/// Deletes the snapshots that a stop kept from being marked, which would take the space of the next
+/// one. Does nothing unless the log starts from `base`, its mark, and can rebuild them.
+pub(super) fn remove_unmarked(log: &Log, base: Option<EntryId>) {
+    let is_intact = log.data_loss().is_none() && log.faulty_entries().is_empty();
+    if !is_intact || base != log.snapshot_mark().map(|mark| mark.id) {
+        return;
+    }
+    let store = log.snapshots();
+    let is_surplus = |id: EntryId| {
+        Some(id.index) > base.map(|base| base.index) && log.id_at(id.index).ok() == Some(id)
+    };
+    let ids = store.list().unwrap_or_default().into_iter().map(|file| file.id);
+    if let Err(error) =
+        ids.filter(|id| is_surplus(*id)).try_for_each(|id| store.remove_unmarked(id))
+    {
+        tracing::warn!(%error, "cannot delete an unmarked snapshot; the next start tries again");
+    }
+}
+
 /// Restores the state machine from snapshot `id`, and replaces `configuration` with the snapshot's.
 ///
 /// Earlier releases wrote snapshots that name no members. No membership entry precedes those, so

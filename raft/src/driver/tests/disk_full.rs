@@ -319,3 +319,19 @@ fn a_repeated_snapshot_replaces_the_older_one_unless_the_node_is_alone() {
         assert_eq!(count(&cluster), kept);
     }
 }
+
+#[test]
+fn a_start_deletes_a_snapshot_that_was_never_marked() {
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    cluster.snapshot(1);
+    cluster.settle("second");
+    let machine = cluster.machine(1);
+    write_snapshot(machine, machine.core().last_id());
+    cluster.kill(1);
+    let log = cluster.machine(1).driver.log();
+    let marks: Vec<_> = log.snapshots().list().unwrap().iter().map(|file| file.mark).collect();
+    assert_eq!(marks, [log.snapshot_mark()]);
+    cluster.settle("third");
+    cluster.check();
+}
