@@ -5,7 +5,7 @@
 //! sent a snapshot, or responds but lags. It ends when the follower has caught up, stays silent for
 //! too long, or needs more than [`Policy::catch_up_bytes_max`](crate::Policy::catch_up_bytes_max).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hardlog::Index;
 
@@ -63,7 +63,17 @@ impl Retention {
 impl Driver {
     pub(super) fn tick_retention(&mut self, out: &mut Output) {
         self.update_ranges();
-        self.enforce_retention_limit(out);
+        let mut given_up = self.enforce_retention_limit();
+        // The entries after an older snapshot would keep the disk full until its transfer ends.
+        if self.full_ticks.is_some() {
+            given_up.extend(self.transfers.before(self.snapshot_index()));
+        }
+        for to in given_up {
+            self.retention.trim_is_due = true;
+            self.transfers.remove(to);
+            self.core.snapshot_failed(to);
+            out.transfer_tasks.push(TransferTask::Close { to });
+        }
         if self.retention.trim_is_due {
             self.retention.trim_is_due = !self.trim_to_snapshot();
         }
@@ -94,11 +104,12 @@ impl Driver {
         self.retention.trim_is_due |= !previous.is_empty();
     }
 
-    /// Stops retaining entries for followers that need more than the limit. The limit applies to
-    /// entries that a snapshot covers, and only a new snapshot adds to those, so each follower is
-    /// checked once per snapshot.
-    fn enforce_retention_limit(&mut self, out: &mut Output) {
-        let Some(mark) = self.log.snapshot_mark() else { return };
+    /// Stops retaining entries for followers that need more than the limit, and returns those. The
+    /// limit applies to entries that a snapshot covers, and only a new snapshot adds to those, so
+    /// each follower is checked once per snapshot.
+    fn enforce_retention_limit(&mut self) -> BTreeSet<NodeId> {
+        let mut given_up = BTreeSet::new();
+        let Some(mark) = self.log.snapshot_mark() else { return given_up };
         let default = mark.size.saturating_mul(DEFAULT_SNAPSHOT_FACTOR).max(DEFAULT_BYTES_MIN);
         let limit = self.policy.catch_up_bytes_max.unwrap_or(default);
         let end = mark.id.index + 1;
@@ -120,10 +131,8 @@ impl Driver {
                  disk and network"
             );
             range.over_limit = true;
-            self.retention.trim_is_due = true;
-            self.transfers.remove(*id);
-            self.core.snapshot_failed(*id);
-            out.transfer_tasks.push(TransferTask::Close { to: *id });
+            given_up.insert(*id);
         }
+        given_up
     }
 }

@@ -106,6 +106,11 @@ impl Transfers {
         failed
     }
 
+    /// The followers that are being sent a snapshot before `index`.
+    pub(super) fn before(&self, index: Index) -> Vec<NodeId> {
+        self.0.iter().filter(|(_, it)| it.id.index < index).map(|(to, _)| *to).collect()
+    }
+
     /// The first index that must not be trimmed, because it follows a snapshot being sent.
     pub(super) fn floor(&self) -> Index {
         self.0.values().map(|transfer| transfer.id.index + 1).min().unwrap_or(Index::MAX)

@@ -335,3 +335,30 @@ fn a_start_deletes_a_snapshot_that_was_never_marked() {
     cluster.settle("third");
     cluster.check();
 }
+
+#[test]
+fn a_full_leader_gives_up_the_transfer_of_an_older_snapshot() {
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    let leader = cluster.leader().unwrap();
+    cluster.cut = vec![1 + leader % 3];
+    cluster.rounds(700);
+    let write_and_snapshot = |cluster: &mut TestCluster, count| {
+        for n in 0..count {
+            cluster.propose(leader, format!("{n} {}", "x".repeat(2000)));
+            cluster.rounds(2);
+        }
+        cluster.snapshot(leader);
+    };
+    write_and_snapshot(&mut cluster, 10);
+    cluster.cut.clear();
+    cluster.rounds(40);
+    write_and_snapshot(&mut cluster, 2);
+    let driver = &mut cluster.machine(leader).driver;
+    let marked = driver.snapshot_index();
+    driver.tick_retention(&mut Output::default());
+    assert!(driver.trim_to(marked) < marked, "the transfer keeps its entries while there is room");
+    driver.full_ticks = Some(0);
+    driver.tick_retention(&mut Output::default());
+    assert_eq!(driver.trim_to(marked), marked + 1);
+}
