@@ -12,6 +12,7 @@
 use std::{
     fs::File,
     io,
+    mem::DropGuard,
     sync::{
         Arc, Mutex,
         atomic::{Ordering, fence},
@@ -30,29 +31,19 @@ const COUNT_MAX: usize = 16_384;
 static MAPPED: Mutex<(usize, u64)> = Mutex::new((0, 0));
 
 /// The part of the process's budget that one mapping uses.
-struct Reservation {
-    len: u64,
-}
+type Reservation = DropGuard<u64, fn(u64)>;
 
-impl Reservation {
-    /// Returns `None` unless all mappings together stay within `len_max` bytes and [`COUNT_MAX`].
-    fn new(len: u64, len_max: u64) -> Option<Self> {
-        let (count, total) = &mut *lock_unpoisoned(&MAPPED);
-        if *count >= COUNT_MAX || total.saturating_add(len) > len_max {
-            return None;
-        }
-        *count += 1;
-        *total += len;
-        Some(Self { len })
+/// Returns `None` unless all mappings together stay within `len_max` bytes and [`COUNT_MAX`].
+fn reserve(len: u64, len_max: u64) -> Option<Reservation> {
+    let (count, total) = &mut *lock_unpoisoned(&MAPPED);
+    if *count >= COUNT_MAX || total.saturating_add(len) > len_max {
+        return None;
     }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
+    (*count, *total) = (*count + 1, *total + len);
+    Some(Reservation::new(len, |len| {
         let (count, total) = &mut *lock_unpoisoned(&MAPPED);
-        *count -= 1;
-        *total -= self.len;
-    }
+        (*count, *total) = (*count - 1, *total - len);
+    }))
 }
 
 /// Returns whether the process has a mapping of any log.
@@ -105,7 +96,7 @@ impl AsRef<[u8]> for Mapped {
 /// Any `mmap` error, such as lack of memory or an unsupported file system.
 #[expect(unsafe_code, reason = "mmap has no safe wrapper; see the SAFETY comment")]
 pub(super) fn map(file: &File, maps: &Maps) -> io::Result<Option<Bytes>> {
-    let Some(reservation) = Reservation::new(file.metadata()?.len(), mapped_len_max()) else {
+    let Some(reservation) = reserve(file.metadata()?.len(), mapped_len_max()) else {
         return Ok(None);
     };
     // See `File::is_deleted`. On Linux, the lock lasts as long as the mapping.
@@ -131,7 +122,7 @@ mod tests {
     fn mappings_share_a_budget_and_return_their_part() {
         // Far more than the other tests of this process map.
         const LEN: u64 = 1 << 50;
-        let reserve = || Reservation::new(LEN, 5 * LEN / 2);
+        let reserve = || reserve(LEN, 5 * LEN / 2);
         let (first, second) = (reserve(), reserve());
         assert!(first.is_some() && second.is_some() && reserve().is_none());
         drop(first);
