@@ -313,7 +313,7 @@ impl<S: StateMachine> Applier<S> {
                 );
             }
             self.start_snapshot(last, Requester::Node);
-        } else if self.space_watch.is_due(since, || self.reader.snapshot_mark()) {
+        } else if self.space_watch.is_due(since) {
             self.start_snapshot(last, Requester::Node);
         }
     }

@@ -4,7 +4,7 @@
 //! by then. It takes one whenever the log has grown by as much as is still free. A snapshot can also
 //! take the space of the older ones, so the node takes another while the rest of it still fits.
 
-use hardlog::{EntryId, Log, SnapshotMark, SnapshotStore, Syncer};
+use hardlog::{EntryId, Index, Log, LogReader, SnapshotMark, SnapshotStore, Syncer};
 
 /// The growth of the log after which the free space is looked at again.
 const STEP_LEN: u64 = 1 << 20;
@@ -13,16 +13,19 @@ const GROWTH_DIVISOR: u64 = 4;
 
 pub(crate) struct SpaceWatch {
     syncer: Syncer,
+    reader: LogReader,
     store: SnapshotStore,
     /// The steps of growth at the last call.
     step_count: u64,
-    /// The marked snapshot when space last got short. Each gets one attempt.
-    short_after: Option<EntryId>,
+    /// The marked snapshot and the log's first index when space last got short. If that attempt
+    /// has failed, only a change of either can help.
+    short_at: Option<(EntryId, Index)>,
 }
 
 impl SpaceWatch {
     pub(crate) fn new(log: &Log) -> Self {
-        Self { syncer: log.syncer(), store: log.snapshots(), step_count: 0, short_after: None }
+        let (syncer, reader, store) = (log.syncer(), log.reader(), log.snapshots());
+        Self { syncer, reader, store, step_count: 0, short_at: None }
     }
 
     /// Records that a snapshot has started.
@@ -32,26 +35,25 @@ impl SpaceWatch {
 
     /// Whether a snapshot is due, `grown_len` bytes after the last one. Unless space is short, none
     /// is before the log has grown by a snapshot, so that they write little more than the log does.
-    pub(crate) fn is_due(
-        &mut self,
-        grown_len: u64,
-        mark: impl FnOnce() -> Option<SnapshotMark>,
-    ) -> bool {
+    pub(crate) fn is_due(&mut self, grown_len: u64) -> bool {
         let step_count = grown_len / STEP_LEN;
         if std::mem::replace(&mut self.step_count, step_count) >= step_count {
             return false;
         }
         // A file system that cannot tell reports 0.
         let Ok(free @ 1..) = self.syncer.free_space() else { return false };
-        let Some(SnapshotMark { id, size, .. }) = mark() else { return grown_len >= free };
+        let Some(SnapshotMark { id, size, .. }) = self.reader.snapshot_mark() else {
+            return grown_len >= free;
+        };
         let growth = size / GROWTH_DIVISOR;
         let next_len = if grown_len >= growth { size.saturating_add(growth) } else { size };
+        let now = Some((id, self.reader.first_log_index()));
         // It may fit even if less is free, because the log gives up what it has preallocated.
-        let is_short = self.short_after != Some(id)
+        let is_short = self.short_at != now
             && free / 2 < next_len
             && free / 2 < next_len.saturating_sub(self.older_len(id));
         if is_short {
-            self.short_after = Some(id);
+            self.short_at = now;
         }
         is_short || grown_len >= size.max(free)
     }
@@ -71,29 +73,34 @@ mod tests {
 
     use super::*;
 
-    /// The steps of the log at which a snapshot is due, beside those of `lens` steps.
+    /// The steps of the log at which a snapshot is due, beside those of `lens` steps. The log is
+    /// trimmed at the fourth step.
     fn due_at(lens: &[usize]) -> Vec<u64> {
         let fs = SimFs::new(1);
-        let log = Log::create_on(Arc::new(fs.clone()), Options::new().background(false)).unwrap();
-        let mut mark = None;
+        let options = Options::new().background(false);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        log.append_commands(1, ["a", "b"]).unwrap();
         for (index, len) in (1..).zip(lens) {
             let mut writer = log.snapshots().begin(EntryId::new(index, 1), b"").unwrap();
             writer.write_all(&vec![0; len << 20]).unwrap();
-            mark = Some(writer.commit().unwrap());
+            log.mark_snapshot(writer.commit().unwrap()).unwrap();
         }
         let mut watch = SpaceWatch::new(&log);
         let is_due = |grown: &u64| {
+            if *grown == 4 {
+                log.trim_prefix(2).unwrap();
+            }
             fs.set_capacity(Some(fs.used() + (11 - grown) * STEP_LEN + STEP_LEN / 2));
-            watch.is_due(grown * STEP_LEN, || mark)
+            watch.is_due(grown * STEP_LEN)
         };
         (1..=8).filter(is_due).collect()
     }
 
     #[test]
     fn one_further_snapshot_is_due_while_the_older_ones_and_the_free_space_can_hold_it() {
-        assert_eq!(due_at(&[4]), [2, 6, 7, 8]);
-        assert_eq!(due_at(&[12]), [1]);
-        assert_eq!(due_at(&[10, 12]), [3]);
+        assert_eq!(due_at(&[4]), [2, 4, 6, 7, 8]);
+        assert_eq!(due_at(&[12]), [1, 4]);
+        assert_eq!(due_at(&[10, 12]), [3, 4]);
         assert_eq!(due_at(&[12, 12]), [6]);
     }
 }
