@@ -313,7 +313,7 @@ impl<S: StateMachine> Applier<S> {
                 );
             }
             self.start_snapshot(last, Requester::Node);
-        } else if self.space_watch.is_due(since) {
+        } else if !self.resume.is_past(last.index) && self.space_watch.is_due(since) {
             self.start_snapshot(last, Requester::Node);
         }
     }

@@ -20,12 +20,14 @@ pub(crate) struct SpaceWatch {
     /// The marked snapshot and the log's first index when space last got short. If that attempt
     /// has failed, only a change of either can help.
     short_at: Option<(EntryId, Index)>,
+    /// Whether there was no older snapshot then.
+    had_no_older: bool,
 }
 
 impl SpaceWatch {
     pub(crate) fn new(log: &Log) -> Self {
         let (syncer, reader, store) = (log.syncer(), log.reader(), log.snapshots());
-        Self { syncer, reader, store, step_count: 0, short_at: None }
+        Self { syncer, reader, store, step_count: 0, short_at: None, had_no_older: false }
     }
 
     /// Records that a snapshot has started.
@@ -48,14 +50,18 @@ impl SpaceWatch {
         let growth = size / GROWTH_DIVISOR;
         let next_len = if grown_len >= growth { size.saturating_add(growth) } else { size };
         let now = Some((id, self.reader.first_log_index()));
-        // It may fit even if less is free, because the log gives up what it has preallocated.
-        let is_short = self.short_at != now
-            && free / 2 < next_len
-            && free / 2 < next_len.saturating_sub(self.older_len(id));
-        if is_short {
-            self.short_at = now;
+        if self.short_at != now && free / 2 < next_len {
+            let older_len = self.older_len(id);
+            // With `snapshots_kept(1)`, another snapshot leaves no older one to take space from.
+            let has_succeeded = self.short_at.is_some_and(|(marked, _)| marked != id);
+            let keeps_none = has_succeeded && self.had_no_older && older_len == 0;
+            // It may fit even if less is free, because the log gives up what it has preallocated.
+            if free / 2 + older_len < next_len && (grown_len >= growth || !keeps_none) {
+                (self.short_at, self.had_no_older) = (now, older_len == 0);
+                return true;
+            }
         }
-        is_short || grown_len >= size.max(free)
+        grown_len >= size.max(free)
     }
 
     /// The bytes of the snapshots before `marked`.
@@ -102,5 +108,25 @@ mod tests {
         assert_eq!(due_at(&[12]), [1, 4]);
         assert_eq!(due_at(&[10, 12]), [3, 4]);
         assert_eq!(due_at(&[12, 12]), [6]);
+    }
+
+    #[test]
+    fn a_log_that_keeps_one_snapshot_does_not_take_one_at_every_step() {
+        let fs = SimFs::new(1);
+        let options = Options::new().background(false).snapshots_kept(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        log.append_commands(1, ["a", "b"]).unwrap();
+        let mut watch = SpaceWatch::new(&log);
+        let first_due = [1, 2].map(|index| {
+            fs.set_capacity(None);
+            let mut writer = log.snapshots().begin(EntryId::new(index, 1), b"").unwrap();
+            writer.write_all(&vec![0; 12 << 20]).unwrap();
+            log.mark_snapshot(writer.commit().unwrap()).unwrap();
+            log.reclaim().unwrap();
+            fs.set_capacity(Some(fs.used() + 20 * STEP_LEN));
+            watch.restart();
+            (1..).find(|grown| watch.is_due(grown * STEP_LEN))
+        });
+        assert_eq!(first_due, [Some(1), Some(3)]);
     }
 }
