@@ -109,7 +109,8 @@ impl Boot {
             boot.rewrite_slots(log)?;
         }
         if boot.restriction.is_none() {
-            snapshot::remove_unmarked(log, usable);
+            let has_peers = !boot.configurations.iter().any(|it| it.membership.is_sole_voter(id));
+            snapshot::remove_unmarked(log, usable, has_peers);
         }
         skip::skip_lost_indexes(&mut boot, machine, log, id)?;
         Ok(boot)

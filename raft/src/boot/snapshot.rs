@@ -36,15 +36,17 @@ pub(super) fn has_entry_of(log: &Log, id: EntryId) -> bool {
 }
 
 /// Deletes the snapshots that a stop kept from being marked, which would take the space of the next
-/// one. Does nothing unless the log starts from `base`, its mark, and can rebuild them.
-pub(super) fn remove_unmarked(log: &Log, base: Option<EntryId>) {
+/// one. Does nothing unless the log is intact and starts from `base`, its mark. The log can rebuild
+/// such a snapshot, or else it was received and never acknowledged.
+pub(super) fn remove_unmarked(log: &Log, base: Option<EntryId>, has_peers: bool) {
     let is_intact = log.data_loss().is_none() && log.faulty_entries().is_empty();
     if !is_intact || base != log.snapshot_mark().map(|mark| mark.id) {
         return;
     }
     let store = log.snapshots();
     let is_surplus = |id: EntryId| {
-        Some(id.index) > base.map(|base| base.index) && log.id_at(id.index).ok() == Some(id)
+        Some(id.index) > base.map(|base| base.index)
+            && (has_peers || log.id_at(id.index).ok() == Some(id))
     };
     let ids = store.list().unwrap_or_default().into_iter().map(|file| file.id);
     if let Err(error) =

@@ -327,7 +327,10 @@ fn a_start_deletes_a_snapshot_that_was_never_marked() {
     cluster.snapshot(1);
     cluster.settle("second");
     let machine = cluster.machine(1);
-    write_snapshot(machine, machine.core().last_id());
+    let last = machine.core().last_id();
+    write_snapshot(machine, last);
+    // This one has been received.
+    write_snapshot(machine, EntryId::new(last.index + 10, last.term));
     cluster.kill(1);
     let log = cluster.machine(1).driver.log();
     let marks: Vec<_> = log.snapshots().list().unwrap().iter().map(|file| file.mark).collect();
