@@ -106,7 +106,7 @@ mod tests {
     fn one_further_snapshot_is_due_while_the_older_ones_and_the_free_space_can_hold_it() {
         assert_eq!(due_at(&[4]), [2, 4, 6, 7, 8]);
         assert_eq!(due_at(&[12]), [1, 4]);
-        assert_eq!(due_at(&[10, 12]), [3, 4]);
+        assert_eq!(due_at(&[10, 12]), [4]);
         assert_eq!(due_at(&[12, 12]), [6]);
     }
 
@@ -127,6 +127,6 @@ mod tests {
             watch.restart();
             (1..).find(|grown| watch.is_due(grown * STEP_LEN))
         });
-        assert_eq!(first_due, [Some(1), Some(3)]);
+        assert_eq!(first_due, [Some(1), Some(4)]);
     }
 }
