@@ -76,7 +76,7 @@ pub struct Row {
     pub topic: Cow<'static, str>,
     /// The event kind, or an empty string if the format has none.
     pub kind: Cow<'static, str>,
-    /// The description. It is untrusted; pass it through [`visible`] before printing to a terminal.
+    /// The description. It is untrusted, so escape it before printing it to a terminal.
     pub text: String,
     /// The term that the line mentions.
     pub term: Option<u64>,
