@@ -52,8 +52,7 @@ pub struct Stats {
     pub dropped: u64,
     /// The number of damaged regions found.
     pub damage: u64,
-    /// The sum of [`BatchRow::uncompressed_len`](super::BatchRow::uncompressed_len) for the
-    /// batches other than State and markers.
+    /// The sum of `BatchRow::uncompressed_len` for the batches other than State and markers.
     pub uncompressed_batch_bytes: u64,
 }
 
