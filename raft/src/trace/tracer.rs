@@ -96,7 +96,7 @@ impl Tracer {
         for number in 2.. {
             match File::create_new(&at) {
                 Ok(file) => return Ok((Self::to_writer(file, header)?, at)),
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists && at.file_name().is_some() => {
                     at = path.as_ref().with_added_extension(number.to_string());
                 }
                 Err(error) => return Err(error),
