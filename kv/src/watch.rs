@@ -20,6 +20,7 @@ use std::{
 };
 
 use bytes::Bytes;
+// No update under these locks can panic halfway.
 use hardlog::internal::lock_unpoisoned as lock;
 use hardlog_raft::sessions::Request;
 

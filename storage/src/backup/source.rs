@@ -9,8 +9,8 @@ use crate::{directory::list_files, error::Result, fs::Fs};
 const PIN_ATTEMPTS_MAX: usize = 1000;
 const PIN_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Describes the files that [`restore`](super::restore) would copy from `from`. If `is_quick`, it reads none of them,
-/// and gives each the checksum 0.
+/// Describes the files that [`restore`](super::restore) would copy from `from`. If `is_quick`, it
+/// reads none of them, and gives each the checksum 0.
 ///
 /// # Errors
 /// `NotALog`, `Io`.

@@ -34,7 +34,7 @@ pub(crate) enum Effort {
 /// A snapshot's group, what the log is to give up for it, and the bytes that it needs.
 pub(crate) type Need = (GroupNumber, Effort, u64);
 
-/// What the log calls at some point of its work for a snapshot.
+/// A callback that the log runs while it frees space for a snapshot.
 pub(crate) type Hook<'a> = &'a mut dyn FnMut();
 
 /// The open log that shares its directory with the snapshots. The caller holds none of its locks.

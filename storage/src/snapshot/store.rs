@@ -306,7 +306,8 @@ impl SnapshotStore {
     }
 
     /// Deletes the snapshots before the marked one, if that is at `index_min` or later, is durably
-    /// marked and verifies. Waits for the disk. During a hold or a backup, this does nothing.
+    /// marked and verifies. Waits for the disk. A hold defers this, as a backup does unless the disk
+    /// is full.
     ///
     /// # Errors
     /// `Io`, or those of [`Self::verify`] for the marked snapshot.

@@ -9,6 +9,7 @@
 
 use std::{collections::BTreeSet, fs, io, path::Path};
 
+use hardlog::internal::describe_files;
 use hardlog::{
     backup::{Backup, CopiedFile},
     fs::{Access, Dir, DiskFs, Fs},
@@ -115,11 +116,7 @@ pub(crate) fn check_backup(dir: &Path, report: &VerifyReport) -> Result<(), Fail
         return Ok(());
     }
     let path = backup.join(MANIFEST);
-    read(&path)?.compare(
-        &path,
-        &hardlog::internal::describe_files(&DiskFs::new(dir), report.quick)?,
-        report.quick,
-    )
+    read(&path)?.compare(&path, &describe_files(&DiskFs::new(dir), report.quick)?, report.quick)
 }
 
 /// Writes the manifest of the backup in `dir`, and reads it back.

@@ -25,7 +25,7 @@ pub(crate) const ALL_GROUPS: RangeInclusive<GroupNumber> = 0..=GroupNumber::MAX;
 const GROUPS_PER_STEP: usize = 8;
 
 impl Deleter {
-    /// Every deletion holds the result. `None` means that an older snapshot is being marked.
+    /// Every deletion holds the result. `None` means that a late mark or another deletion is running.
     pub(crate) fn exclude_late_marks(&self) -> Option<impl Sized> {
         if_free(self.late_marks.try_write())
     }
