@@ -374,7 +374,8 @@ fn open_segments(dir: &std::path::Path) -> usize {
     links.filter_map(to).filter(|to| to.starts_with(dir) && is_segment(to)).count()
 }
 
-/// A log can have more segments than the usual limit of 1024 open files.
+/// A log can have more segments than the usual limit of 1024 open files. The tests that run beside
+/// this one share 256 under `.ci/laptop`, so it uses less than half of that.
 #[cfg(target_os = "linux")]
 #[test]
 fn descriptors_do_not_grow_with_the_log_and_trimmed_segments_stay_readable() {
@@ -382,7 +383,7 @@ fn descriptors_do_not_grow_with_the_log_and_trimmed_segments_stay_readable() {
     let options = Options::new().segment_size(32 << 10).recent_max(0).background(false);
     let mut log = Log::create(dir.path(), options.clone()).unwrap();
     let payload = |index: u64| vec![u8::try_from(index % 251).unwrap(); 12_000];
-    for index in 1..=120 {
+    for index in 1..=56 {
         log.append(&[Entry::new(index, 1, payload(index))]).unwrap();
     }
     assert!(log.incarnation() > 50 && open_segments(dir.path()) <= 34);
@@ -391,12 +392,15 @@ fn descriptors_do_not_grow_with_the_log_and_trimmed_segments_stay_readable() {
     assert!(open_segments(dir.path()) <= 34, "{}", open_segments(dir.path()));
     let mut old = log.entries(1..u64::MAX, u64::MAX);
     assert_eq!(old.next().unwrap().unwrap().payload, payload(1));
-    log.trim_prefix(119).unwrap();
+    log.trim_prefix(55).unwrap();
     log.sync().unwrap();
     log.reclaim().unwrap();
-    for index in 2..=120 {
+    assert!(open_segments(dir.path()) <= 2 * 56, "{}", open_segments(dir.path()));
+    for index in 2..=56 {
         assert_eq!(old.next().unwrap().unwrap().payload, payload(index));
     }
+    drop(old);
+    assert!(open_segments(dir.path()) <= 4, "{}", open_segments(dir.path()));
 }
 
 /// Mapping is opt-in, because an unreadable mapped page raises SIGBUS. 32-bit systems never map,
