@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use super::{
-    Pacer, Reclaimer,
+    Pacer, Proof, Reclaimer,
     execute::{Budget, Runner, Stop},
     pacer::WriterPosition,
 };
@@ -20,6 +20,8 @@ use crate::{
 
 /// The unneeded bytes of files that a small log tolerates before it shrinks.
 const SLACK: u64 = 1 << 20;
+/// No shorter segment is sealed early.
+const TIGHT_LEN_MIN: u64 = 8 << 20;
 
 impl Reclaimer<'_> {
     /// Starts to shrink the log at the end of a quiet period if that is due, or continues to.
@@ -47,7 +49,7 @@ impl Reclaimer<'_> {
             pacer.shrunk_after = writes.filter(|_| rate == 0);
         }
         if !pacer.is_shrinking {
-            return Ok(());
+            return if is_tight { self.seal_early() } else { Ok(()) };
         }
         let _span = tracing::debug_span!("shrink").entered();
         let stop = self.run(&mut Budget::unlimited(Runner::Worker), now, |it| {
@@ -63,6 +65,20 @@ impl Reclaimer<'_> {
             pacer.shrunk_after = None;
         }
         stop.map(drop)
+    }
+
+    /// Keeps the segments of a single log short while the disk has no room for a whole one. Its
+    /// entries cannot be rewritten, so one live entry keeps all of its segment.
+    fn seal_early(&self) -> Result<()> {
+        let writer = self.core.writer();
+        let (layout, end) = (writer.space.layout(&writer.stream), writer.stream.offsets().end());
+        drop(writer);
+        let is_long = !layout.can_rewrite && end >= TIGHT_LEN_MIN.max(layout.segment_len / 8);
+        // A failed rotation would make the disk count as full.
+        if is_long && !lacks_space(&*self.core.fs, layout.resume_len()) {
+            self.prove_releases(Proof::Rotation)?;
+        }
+        Ok(())
     }
 
     /// Whether a quiet log is small, and has files that it should free. `rate` is per minute.

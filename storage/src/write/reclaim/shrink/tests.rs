@@ -233,6 +233,18 @@ fn a_small_log_keeps_working_on_a_disk_that_is_smaller_than_a_segment() {
 }
 
 #[test]
+fn a_log_that_is_too_long_to_move_keeps_working_on_such_a_disk() {
+    let (fs, mut log) = create(defaults(), None);
+    fs.set_capacity(Some(40 * MIB));
+    append(&mut log, 12, 512 * KIB);
+    for _ in 0..100 {
+        append(&mut log, 1, 512 * KIB);
+        keep_last(&mut log, 12);
+    }
+    assert_eq!(entries(&log).len(), 12);
+}
+
+#[test]
 fn a_store_with_much_metadata_does_not_shrink_after_every_write() {
     let fs = SimFs::new(1);
     let groups = Groups::create_on(Arc::new(fs), tiny()).unwrap();
