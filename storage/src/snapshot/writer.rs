@@ -28,7 +28,7 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 
 use super::{
-    SnapshotStore,
+    SnapshotReader, SnapshotStore,
     format::{
         CHUNK_HEADER_LEN, FileLayout, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, chunk_header,
         encode_closing,
@@ -40,7 +40,7 @@ use crate::{
     entry::{EntryId, INDEX_MAX},
     envelope::{self, Codec, Mode, SnapshotPart},
     error::{Error, InvalidBatch, Result},
-    fs::{Dir, File, SyncPoint, is_full, paced::write_in_steps_with, read_full, write_full},
+    fs::{Dir, File, SyncPoint, is_full, paced::write_in_steps_with, write_full},
 };
 
 /// Writes the payload of a snapshot; see [`SnapshotStore::begin`].
@@ -225,7 +225,6 @@ impl SnapshotWriter {
             file_crc: self.file_hasher.clone().finalize(),
         };
         let raw = trailer.encode(self.header_crc);
-        let trailer_offset = self.offset;
         self.append(&raw).map_err(|e| Error::io("write", &path, e))?;
         assert_eq!(
             FileLayout::new(&self.header, self.stored_len).map(|layout| (
@@ -249,8 +248,7 @@ impl SnapshotWriter {
             files.permit.run(|| self.file.sync()).map_err(|e| Error::io("sync", &path, e))?;
         }
         if self.has_repeated {
-            let verified = self.read_back(trailer_offset, trailer.file_crc);
-            verified.map_err(|e| Error::io("write", &path, e))?;
+            self.read_back()?;
         }
         let path = self.store.path(name);
         files
@@ -265,21 +263,14 @@ impl SnapshotWriter {
         Ok(SnapshotMark { id: self.id(), size: self.offset, crc: trailer.file_crc })
     }
 
-    /// Checks the first `len` bytes of the file. On NFS, the error of a write can be the only report
-    /// that earlier ones were lost.
-    fn read_back(&self, len: u64, crc: u32) -> io::Result<()> {
-        let mut hasher = Hasher::new();
-        let mut piece = vec![0; self.header.chunk_size as usize];
-        for offset in (0..len).step_by(piece.len()) {
-            piece.truncate(usize::try_from(len - offset).unwrap_or(usize::MAX));
-            let read = read_full(&*self.file, &mut piece, offset)?;
-            hasher.update(&piece[..read]);
-        }
-        if hasher.finalize() == crc {
-            return Ok(());
-        }
+    /// Verifies the file. On NFS, the error of a write can be the only report that earlier ones were
+    /// lost.
+    fn read_back(&self) -> Result<()> {
+        let reader = SnapshotReader::from_file(Arc::clone(&self.file), self.path(), None, None);
         let why = "the file system lost data while it was full; take the snapshot again";
-        Err(io::Error::new(io::ErrorKind::StorageFull, why))
+        let lost = Error::io("write", self.path(), io::Error::new(io::ErrorKind::StorageFull, why));
+        let verified = reader.and_then(|mut reader| reader.verify());
+        verified.map_err(|e| if matches!(e, Error::Io { .. }) { e } else { lost })
     }
 
     /// Fails with `Poisoned` if an earlier write has failed.
