@@ -30,6 +30,11 @@ impl Deleter {
         if_free(self.late_marks.try_write())
     }
 
+    /// Like [`Self::exclude_late_marks`], for a caller that holds no other lock and can wait.
+    pub(crate) fn await_late_marks(&self) -> impl Sized {
+        self.late_marks.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Deletes the obsolete snapshots of `groups` without holding the writer lock, until `continues`
     /// returns false after a step. Returns the first group that it has not reached, if any.
     pub(crate) fn delete_snapshots(

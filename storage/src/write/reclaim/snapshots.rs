@@ -68,8 +68,8 @@ impl Owner for Reclamation {
         }
         store.verify(marked)?;
         // A hold, a backup or the mark of an older snapshot may have come meanwhile.
-        let no_late_mark = deleter.exclude_late_marks();
-        if no_late_mark.is_some() && is_proven(&core.writer()) {
+        let _no_late_mark = deleter.await_late_marks();
+        if is_proven(&core.writer()) {
             before();
             store.remove_older(marked, 1)?;
         }

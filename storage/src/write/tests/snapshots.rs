@@ -211,9 +211,13 @@ fn older_snapshots_are_given_up_only_for_a_mark_that_survives_a_power_cut() {
     assert_eq!(left(&log), 2, "deletions are held");
     drop(hold);
     let late = log.wal().deleter.exclude_late_marks();
-    assert_eq!(left(&log), 2, "the lock of late marks is taken");
+    let store = log.snapshots();
+    let waiting = std::thread::spawn(move || store.remove_superseded(newer.id.index));
+    std::thread::sleep(std::time::Duration::from_millis(100));
+    assert_eq!(fs.names(Dir::Snapshots).len(), 2, "the lock of late marks is taken");
     drop(late);
-    assert_eq!(left(&log), 1);
+    waiting.join().unwrap().unwrap();
+    assert_eq!(fs.names(Dir::Snapshots).len(), 1);
     let (model, rng) = (crate::fs::sim::Model::Strict, &mut crate::fs::sim::Rng::new(1));
     for image in fs.crash_images(model, 8, rng) {
         let (log, _) = Log::open_on(Arc::new(image.fs), options(4 * MIB)).unwrap();
