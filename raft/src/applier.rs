@@ -313,7 +313,13 @@ impl<S: StateMachine> Applier<S> {
                 );
             }
             self.start_snapshot(last, Requester::Node);
-        } else if !self.resume.is_past(last.index) && self.space_watch.is_due(since) {
+        } else if !self.resume.is_past(last.index)
+            && !self.snapshot_trigger.busy.load(Ordering::Acquire)
+            && let Some(due) = self.space_watch.check(since)
+        {
+            if due.is_short {
+                self.inbox.report(Report::SpaceIsShort(last.index));
+            }
             self.start_snapshot(last, Requester::Node);
         }
     }

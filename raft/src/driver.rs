@@ -379,6 +379,7 @@ impl Driver {
                     self.trace_snapshot("taken", mark.id);
                 }
             }
+            Report::SpaceIsShort(index) => self.stop_retaining(index),
             Report::ChunkRead { to, chunk } => {
                 let (from, term) = (self.core.id(), self.core.term());
                 if self.core.role() == RoleName::Leader {

@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, mem::discriminant};
 
-use hardlog::{EntryId, LogId, SnapshotMark};
+use hardlog::{EntryId, Index, LogId, SnapshotMark};
 
 use crate::{
     core::ClusterIdentity,
@@ -58,6 +58,8 @@ impl TransferTask {
 pub(crate) enum Report {
     /// A snapshot of this node's own state is complete on disk.
     SnapshotTaken(SnapshotMark),
+    /// A snapshot at this index is being taken, and the disk has little room beside it.
+    SpaceIsShort(Index),
     /// A snapshot chunk was read and can be sent.
     ChunkRead { to: NodeId, chunk: SnapshotChunk },
     /// The snapshot that was being sent is unreadable.

@@ -64,8 +64,8 @@ impl Driver {
     pub(super) fn tick_retention(&mut self, out: &mut Output) {
         self.update_ranges();
         let mut given_up = self.enforce_retention_limit();
-        // The entries after an older snapshot would keep the disk full until its transfer ends.
-        if self.full_ticks.is_some() {
+        // A transfer keeps the file of an older snapshot open, and the entries after it in the log.
+        if self.needs_space(self.log.first_log_index()) {
             given_up.extend(self.transfers.before(self.snapshot_index()));
         }
         for to in given_up {

@@ -103,18 +103,23 @@ impl Driver {
         let earlier_count = if idle_ticks < FORGET_TICKS { room.remedy_count } else { 0 };
         room.remedy_count = earlier_count + 1;
         room.next_remedy_tick = now + (INTERVAL_TICKS << earlier_count.min(DOUBLINGS_MAX));
-        room.trim_through = Some(self.dispatched);
         tracing::warn!(
             "refused a command of {len} bytes: {cause}. Smaller commands continue, and the node \
              trims its log; if the refusals last, split the command or free some space"
         );
-        self.trim_to_snapshot();
+        self.stop_retaining(self.dispatched);
         if self.dispatched > self.snapshot_index() {
             self.applier.request_snapshot(Requester::Node);
         }
         if let Some(turn) = earlier_count.checked_sub(1) {
             self.hand_over_for_room(turn);
         }
+    }
+
+    /// Trims the entries up to `index` as soon as a snapshot covers them.
+    pub(super) fn stop_retaining(&mut self, index: Index) {
+        self.room.trim_through = self.room.trim_through.max(Some(index));
+        self.trim_to_snapshot();
     }
 
     /// Transfers leadership to the voters in turn, because their disks may be just as full.

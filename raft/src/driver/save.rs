@@ -197,7 +197,7 @@ impl Driver {
     }
 
     /// Whether a log that starts at index `first` must give up the entries that it only retains.
-    fn needs_space(&self, first: Index) -> bool {
+    pub(super) fn needs_space(&self, first: Index) -> bool {
         self.full_ticks.is_some() || self.room.trim_through.is_some_and(|index| first <= index)
     }
 

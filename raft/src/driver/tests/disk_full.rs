@@ -9,7 +9,7 @@ use hardlog::{
 };
 
 use super::{
-    super::Output,
+    super::{Driver, Output},
     cluster::{Machine, REPLACED, TestCluster},
 };
 use crate::{ProposeError, RoleName, tasks::Report};
@@ -56,12 +56,12 @@ fn a_snapshot_is_due_once_small_entries_have_filled_enough_segments() {
 fn a_node_with_a_full_disk_frees_space_and_recovers() {
     const LEN: usize = 32_000;
     for size in [1, 3] {
-        // Nothing is trimmed before the disk is full, and no snapshot is taken.
+        // The disk is full before the node looks at its free space, so no snapshot is taken.
         let mut cluster = TestCluster::new(size, 1, 1 << 30);
         cluster.settle("first");
         for id in 1..=size {
             let disk = cluster.machine(id).disk.clone();
-            disk.set_capacity(Some(disk.used() + (3 << 20)));
+            disk.set_capacity(Some(disk.used() + (1 << 20)));
         }
         let is_full = |cluster: &TestCluster| {
             cluster.leader().is_some_and(|id| cluster.machines[&id].core().waits_for_space())
@@ -90,6 +90,20 @@ fn a_node_with_a_full_disk_frees_space_and_recovers() {
         cluster.settle("still");
         cluster.check();
     }
+}
+
+#[test]
+fn a_node_snapshots_and_trims_before_its_disk_is_full() {
+    let mut cluster = TestCluster::new(1, 1, 1 << 30);
+    cluster.settle("first");
+    let disk = cluster.machine(1).disk.clone();
+    disk.set_capacity(Some(disk.used() + (3 << 20)));
+    for n in 0..250 {
+        cluster.propose(1, command(n, 32_000));
+        cluster.rounds(1);
+        assert!(!cluster.machines[&1].core().waits_for_space(), "at command {n}");
+    }
+    assert!(cluster.machine(1).driver.log().first_log_index() > 150);
 }
 
 #[test]
@@ -340,7 +354,30 @@ fn a_start_deletes_a_snapshot_that_was_never_marked() {
 }
 
 #[test]
+fn a_sole_voter_keeps_an_unmarked_snapshot_whose_entry_it_lacks() {
+    let mut cluster = TestCluster::new(1, 1, 1 << 30);
+    cluster.settle("first");
+    let machine = cluster.machine(1);
+    let last = machine.core().last_id();
+    let later = EntryId::new(last.index + 10, last.term);
+    write_snapshot(machine, last);
+    write_snapshot(machine, later);
+    cluster.kill(1);
+    let files = cluster.machine(1).driver.log().snapshots().list().unwrap();
+    assert_eq!(files.iter().map(|file| file.id).collect::<Vec<_>>(), [later]);
+}
+
+#[test]
 fn a_full_leader_gives_up_the_transfer_of_an_older_snapshot() {
+    gives_up_the_transfer_after(|driver| driver.full_ticks = Some(0));
+}
+
+#[test]
+fn a_leader_whose_next_snapshot_needs_the_space_gives_it_up_too() {
+    gives_up_the_transfer_after(|driver| driver.stop_retaining(driver.snapshot_index()));
+}
+
+fn gives_up_the_transfer_after(run_short: fn(&mut Driver)) {
     let mut cluster = TestCluster::new(3, 1, 1 << 30);
     cluster.settle("first");
     let leader = cluster.leader().unwrap();
@@ -361,7 +398,7 @@ fn a_full_leader_gives_up_the_transfer_of_an_older_snapshot() {
     let marked = driver.snapshot_index();
     driver.tick_retention(&mut Output::default());
     assert!(driver.trim_to(marked) < marked, "the transfer keeps its entries while there is room");
-    driver.full_ticks = Some(0);
+    run_short(driver);
     driver.tick_retention(&mut Output::default());
-    assert_eq!(driver.trim_to(marked), marked + 1);
+    assert_eq!(driver.log().first_log_index(), marked + 1);
 }
