@@ -157,7 +157,7 @@ pub(crate) fn info(address: SocketAddr, name: &str) -> Option<String> {
     info_fields(address)?.remove(name)
 }
 
-fn info_fields(address: SocketAddr) -> Option<BTreeMap<String, String>> {
+pub(crate) fn info_fields(address: SocketAddr) -> Option<BTreeMap<String, String>> {
     let Reply::Bulk(text) = Connection::open(address).ok()?.call(&["INFO"]).ok()? else {
         panic!("INFO must return a bulk string");
     };

@@ -5,14 +5,15 @@
 //! ```
 
 use std::{
+    collections::BTreeSet,
     path::Path,
     time::{Duration, Instant},
 };
 
-use hardlog_effort::Mount;
+use hardlog_effort::{Mount, holds_within};
 use hardlog_kv::{client::Client, resp::Reply};
 
-use crate::harness::{TestCluster, temp_dir};
+use crate::harness::{TestCluster, info_fields, temp_dir};
 
 /// A cluster has stopped if it acknowledges no write for this long.
 const STOPPED_AFTER: Duration = Duration::from_secs(30);
@@ -24,7 +25,8 @@ fn mount_tmpfs(dir: &Path, mib: u64) -> Mount {
     Mount::new(&["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"], dir).unwrap()
 }
 
-/// Whether the cluster takes all writes of `value_len` bytes to `key_count` keys.
+/// Whether the cluster takes all writes of `value_len` bytes to `key_count` keys, and every running
+/// node stores them.
 fn keeps_writing(mib: u64, value_len: usize, key_count: usize, is_one_down: bool) -> bool {
     let mut volumes = Vec::new();
     let mut cluster = TestCluster::start_prepared(
@@ -47,8 +49,14 @@ fn keeps_writing(mib: u64, value_len: usize, key_count: usize, is_one_down: bool
         }
         true
     });
+    let have_caught_up = || {
+        let running = (1..=3).filter(|id| cluster.nodes.process_id(*id).is_some());
+        let last = |id| info_fields(cluster.address(id))?.remove("last");
+        running.map(last).collect::<BTreeSet<_>>().len() == 1
+    };
+    let works = is_complete && holds_within(STOPPED_AFTER, have_caught_up);
     drop(volumes);
-    is_complete
+    works
 }
 
 #[test]
