@@ -69,10 +69,11 @@ impl Summary {
     }
 
     pub(super) fn is_raft_node(&self) -> bool {
-        is_raft_node(|key| {
-            let slot = self.meta.iter().find(|slot| (slot.0, slot.1) == (key, Class::Ordered));
-            slot.map(|slot| &slot.2)
-        })
+        is_raft_node(|key| self.slot_of(key, Class::Ordered))
+    }
+
+    fn slot_of(&self, key: u64, class: Class) -> Option<&Bytes> {
+        self.meta.iter().find(|slot| (slot.0, slot.1) == (key, class)).map(|slot| &slot.2)
     }
 
     pub(super) fn tags(&self) -> Tags {
@@ -83,13 +84,8 @@ impl Summary {
     /// that an earlier release noted only in a slot is visible only if that is in [`Self::meta`].
     #[must_use]
     pub fn data_loss(&self) -> Option<DataLoss> {
-        let value = |key, class| {
-            let found = self.meta.iter().find(|slot| (slot.0, slot.1) == (key, class));
-            found.map(|(.., value)| value)
-        };
-        let in_slots =
-            DataLoss::in_slots(|key| value(key, Class::Ordered), |key| value(key, Class::Promise));
-        self.loss.max(in_slots)
+        let slots = |class| move |key| self.slot_of(key, class);
+        self.loss.max(DataLoss::in_slots(slots(Class::Ordered), slots(Class::Promise)))
     }
 }
 
@@ -366,11 +362,8 @@ impl VerifyReport {
     #[must_use]
     pub fn data_loss(&self) -> Option<DataLoss> {
         let recorded = self.logs_in_use().filter_map(Summary::data_loss).max();
-        if self.findings.iter().any(|finding| finding.code == Code::W107) {
-            // The missing end of the newest segment may have held a vote.
-            return recorded.max(Some(DataLoss::Vote));
-        }
-        recorded
+        // The missing end of the newest segment may have held a vote.
+        recorded.max(self.losses().any(|it| it.code == Code::W107).then_some(DataLoss::Vote))
     }
 
     /// Returns whether any log may have lost a vote: the newest segment is truncated (W107), or an
@@ -380,9 +373,9 @@ impl VerifyReport {
         self.data_loss() == Some(DataLoss::Vote)
     }
 
-    /// Returns the result for a backup or another copy, which must not only open but be complete.
+    /// Returns the result for a directory that must not only open but be complete, such as a backup.
     /// It is [`Self::outcome`], except that [losses](Self::losses) and a
-    /// [lost vote](Self::vote_maybe_lost) count as damage.
+    /// [lost vote](Self::vote_maybe_lost) count as damage. `wal-tool` exits with its code.
     #[must_use]
     pub fn outcome_as_copy(&self) -> Outcome {
         let has_loss = self.losses().next().is_some() || self.vote_maybe_lost();
