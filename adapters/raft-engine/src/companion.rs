@@ -173,9 +173,10 @@ impl Companion {
         replays
     }
 
-    /// Finishes the replay that [`Self::replay_all`] has `started`. Returns `None` if the readable
-    /// entries are not shown to be what `link` describes. Damage to the payload of a put that a
-    /// later entry or `head` overrides is normally harmless.
+    /// Finishes the replay that [`Self::replay_all`] has `started`. Also returns whether the readable
+    /// entries are shown to be what `link` describes, or `None` if they are not although none was
+    /// skipped. Damage to the payload of a put that a later entry or `head` overrides is normally
+    /// harmless.
     ///
     /// # Errors
     /// `Io`.
@@ -184,7 +185,7 @@ impl Companion {
         link: CompanionLink,
         head: &[Record<'_>],
         started: Option<Replay>,
-    ) -> Result<Option<(Self, Map)>> {
+    ) -> Result<Option<(Self, Map, bool)>> {
         let log = groups.get(link.key).map_err(Error::from_log)?;
         let mut companion = Self::empty(link.key, log);
         let mut read_error = None;
@@ -197,14 +198,16 @@ impl Companion {
         let sum = visible_digest(replay.totals, &replay.map, head);
         let visible = replay.map.values().filter(|put| !put.is_in(head));
         let visible = visible.map(|put| (put.index, &put.encoded[..]));
-        if !companion.unreadable(&replay).is_current(link, sum, visible) {
+        let is_current = companion.unreadable(&replay).is_current(link, sum, visible);
+        if !is_current && (read_error.is_some() || replay.skipped.is_empty()) {
             return read_error.map_or(Ok(None), |error| Err(Error::from_log(error)));
         }
         companion.last_skipped = replay.skipped.last().copied();
         assert_eq!(replay.first, companion.first, "the replay starts at the wrong entry");
         companion.entries = replay.entries;
         companion.totals = replay.totals;
-        Ok(if replay.map.is_empty() { None } else { Some((companion, replay.map)) })
+        let is_valid = !(is_current && replay.map.is_empty());
+        Ok(is_valid.then_some((companion, replay.map, is_current)))
     }
 
     /// Describes the entries that `replay` has skipped.

@@ -1,8 +1,9 @@
 //! Builds the regions from the groups of a log that was just opened, and decides about damage.
 //!
 //! INVARIANT: the open fails unless the key-values and the index range of every region are known to
-//! be current. `Engine::get` and `Engine::last_index` cannot return an error, and a node that took
-//! a damaged region for a new one could vote twice. A damaged payload fails only its own read.
+//! be current, or an operator accepts the loss. `Engine::get` and `Engine::last_index` cannot return
+//! an error, and a node that took a damaged region for a new one could vote twice. A damaged payload
+//! fails only its own read.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -22,8 +23,10 @@ use crate::{
 
 /// An error describes at most this many regions, and only names the others.
 const DESCRIBED_MAX: usize = 2;
-/// The only cause of damage that a [`Resolution`] can accept.
+/// The two causes of damage that a [`Resolution`] can accept.
 const LOST_WRITES: &str = "it has lost synced writes";
+const LOST_VALUES: &str = "a change of its keys is unreadable, so a key may be missing, have an \
+    older value, or return after its deletion";
 /// The condition under which a node may continue without some of its regions.
 const REJOIN: &str = "if each removed or missing replica will join its peers as a new member";
 
@@ -34,9 +37,10 @@ pub struct Resolution {
     /// Damaged regions to remove with all their entries and key-values. A Raft replica among them
     /// must join its peers as a new member. Regions that are not damaged are kept.
     pub discard: Vec<u64>,
-    /// Keeps the regions that are readable but have lost synced writes, unless they are in
-    /// `discard`. They may lack entries and have older values, including an older vote. A
-    /// directory that may lack whole regions, such as a restored one, always needs this.
+    /// Keeps the regions that have lost synced writes, or only have damaged values, unless they are
+    /// in `discard`. They may lack entries and keys, and have deleted keys and older values,
+    /// including an older vote. A directory that may lack whole regions, such as a restored one,
+    /// always needs this.
     pub accepts_loss: bool,
 }
 
@@ -186,10 +190,22 @@ impl Loader<'_> {
         let region = Arc::clone(&self.table[&id]);
         let head = region.view().head.clone();
         let head: Vec<_> = records_of(&head).collect();
-        let Some((companion, map)) = Companion::load(self.groups, link, &head, started)? else {
+        // Without the digest, only logs that have lost no write show that the values are this
+        // node's, and that none commits the replacements of the region's entries.
+        let is_whole = |loss| loss <= Some(DataLoss::UnprovenTail);
+        let loaded = Companion::load(self.groups, link, &head, started)?;
+        let Some((companion, map, is_current)) = loaded.filter(|(it, _, is_current)| {
+            *is_current || is_whole(it.log.data_loss().max(region.reader.data_loss()))
+        }) else {
             self.add_damage(id, link.key, why);
             return Ok(());
         };
+        if !is_current && self.is_kept(id) {
+            // `clean::replace_damaged` trims the unreadable entries, and stores the new digest.
+            tracing::error!(region = id, "continuing without damaged key-values");
+        } else if !is_current {
+            self.add_damage(id, link.key, LOST_VALUES.to_owned());
+        }
         // An older value, or another node's, can have the same digest as the lost one.
         if self.is_unaccepted(id, companion.log.data_loss()) {
             self.add_damage(id, link.key, LOST_WRITES.to_owned());
@@ -205,9 +221,12 @@ impl Loader<'_> {
         self.damaged_groups.push(key);
     }
 
+    fn is_kept(&self, region: u64) -> bool {
+        self.resolution.accepts_loss && !self.resolution.discard.contains(&region)
+    }
+
     fn is_unaccepted(&self, region: u64, loss: Option<DataLoss>) -> bool {
-        let is_kept = self.resolution.accepts_loss && !self.resolution.discard.contains(&region);
-        loss > Some(DataLoss::UnprovenTail) && !is_kept
+        loss > Some(DataLoss::UnprovenTail) && !self.is_kept(region)
     }
 
     /// The command that removes every damaged region, and after which the directory opens.
@@ -275,8 +294,11 @@ fn describe(damaged: &BTreeMap<u64, String>, dir: &str, command: &str) -> String
     if damaged.len() > DESCRIBED_MAX {
         let _ = write!(text, "{} regions are damaged in all; ", damaged.len());
     }
-    if damaged.values().all(|why| why == LOST_WRITES) {
-        // The loss is recorded, so another repair would change nothing.
+    if damaged.values().all(|why| why == LOST_WRITES || why == LOST_VALUES) {
+        // Lost writes are recorded, so another repair would not bring those back.
+        if damaged.values().any(|why| why == LOST_VALUES) {
+            text.push_str("first try `wal-tool repair` with this node's backup as the replica; ");
+        }
         let _ = write!(
             text,
             "their votes may be outdated, so keep them with `hardlog-resolve {dir} --accept-loss` \

@@ -17,9 +17,10 @@ try `wal-tool repair` first. No region is changed unless the options cover all d
 
   --discard 7,8      remove these regions if they are damaged; each must then join its peers as a
                      new member
-  --accept-loss      keep the other regions that have lost synced writes; they may lack entries and
-                     have an older vote, so keep only those without peers. A restored directory
-                     always needs this option, because it may lack whole regions
+  --accept-loss      keep the other regions that have lost synced writes or have damaged values;
+                     they may lack entries and keys, and have deleted keys, older values and an
+                     older vote, so keep only those without peers. A restored directory always
+                     needs this option, because it may lack whole regions
   --key-file FILE    the master key of an encrypted log; needs the Cargo feature `encryption`
 
 Exit status: 0 the directory opens, 1 it does not, 2 invalid arguments.

@@ -81,6 +81,17 @@ fn discard(fs: &SimFs, error: &str, expected: &Model, what: &str) -> bool {
     open_with(fs, model::options(), &resolution).is_ok() && check(fs, &remaining, what).is_none()
 }
 
+/// Accepts the loss of values in region 1, which must change one key at most, and nothing else.
+fn check_accepted(fs: &SimFs, expected: &Model, what: &str) {
+    accept_loss(fs).unwrap_or_else(|error| panic!("{what}: {error}"));
+    let mut expected = expected.clone();
+    let values = &mut expected.0.get_mut(&1).unwrap().values;
+    let current = std::mem::replace(values, model::values(&open(fs).unwrap(), 1));
+    let changed = current.iter().filter(|(key, value)| values.get(*key) != Some(value));
+    assert!(changed.count() <= 1, "{what}: values of region 1");
+    assert_eq!(check(fs, &expected, what), None, "{what}");
+}
+
 #[test]
 fn no_single_fault_or_repair_gives_an_older_value_or_that_of_a_peer() {
     let (intact, engine) = create(1);
@@ -104,6 +115,9 @@ fn no_single_fault_or_repair_gives_an_older_value_or_that_of_a_peer() {
         let fs = fault.apply(&intact);
         let error = check(&fs, &expected, &what);
         *if error.is_some() { &mut refused } else { &mut opened } += 1;
+        if error.as_ref().is_some_and(|error| error.contains("this node's backup as the replica")) {
+            check_accepted(&fault.apply(&intact), &expected, &what);
+        }
         let again = check(&fs, &expected, &format!("{what}, second open"));
         discarded += usize::from(again.is_some_and(|error| discard(&fs, &error, &expected, &what)));
         for (name, replica) in [("peer", Some(&peer)), ("clone", Some(&clone)), ("none", None)] {
@@ -191,10 +205,62 @@ fn only_damage_to_a_current_value_stops_the_open() {
     corrupt_value(&fs, 202, 400);
     let error = check(&fs, &expected, "current value").unwrap();
     assert!(error.contains("region 1 is damaged") && error.ends_with("--discard 1`"), "{error}");
-    let accepted = Resolution { accepts_loss: true, discard: vec![2] };
-    assert!(matches!(open_with(&fs, model::options(), &accepted), Err(Error::Corruption(_))));
+    let others = Resolution { accepts_loss: false, discard: vec![2] };
+    assert!(matches!(open_with(&fs, model::options(), &others), Err(Error::Corruption(_))));
     assert!(discard(&fs, &error, &expected, "current value"));
     assert_eq!(model::group_keys(&fs), [2]);
+}
+
+fn accept_loss(fs: &SimFs) -> Result<(), Error> {
+    let accepted = Resolution { accepts_loss: true, ..Resolution::default() };
+    open_with(fs, model::options(), &accepted).map(drop)
+}
+
+#[test]
+fn an_accepted_loss_of_a_current_value_costs_only_that_change() {
+    // Whether the key has an older value, the companion another key, and the sector is unreadable.
+    for case in 0..8 {
+        let [has_older, has_other, is_unreadable] = [1, 2, 4].map(|bit| case & bit != 0);
+        let (fs, engine) = create(1);
+        let mut expected = Model::default();
+        let earlier = [(has_other, put("b", 1, 13_000)), (has_older, put("a", 201, 400))];
+        for (_, op) in earlier.into_iter().filter(|(is_written, _)| *is_written) {
+            expected.write(&engine, &[(1, op)]);
+        }
+        model::write(&engine, &[(1, put("a", 202, 12_000))], true).unwrap();
+        if !has_other {
+            // That write has trimmed the older value.
+            expected.0.clear();
+        }
+        for index in 1..30 {
+            expected.write(&engine, &[(1, append(index..index + 1, 4000)), (1, put("vote", 1, 9))]);
+        }
+        drop(engine);
+        if is_unreadable {
+            let (name, offset) = find_value(&fs, 202, 12_000);
+            fs.make_unreadable(Dir::Root, &name, (offset + 6000) / 512);
+            fs.evict_clean();
+        } else {
+            corrupt_value(&fs, 202, 12_000);
+        }
+        let error = check(&fs, &expected, "before the consent").unwrap();
+        assert!(error.contains("older value") && error.contains("--accept-loss`"), "{error}");
+        accept_loss(&fs).unwrap();
+        assert_eq!(check(&fs.kill_image(), &expected, &format!("case {case}")), None);
+        expected.write(&open(&fs).unwrap(), &[(1, put("c", 3, 400))]);
+        assert_eq!(check(&fs, &expected, &format!("case {case}, after a write")), None);
+    }
+}
+
+/// The values could otherwise commit entries that replaced those of the region.
+#[test]
+fn damaged_values_are_not_accepted_in_a_region_that_has_also_lost_writes() {
+    let (fs, mut expected) = two_versions();
+    expected.write(&open(&fs).unwrap(), &[(1, append(1..5, 100))]);
+    truncate(&fs, 1, 2);
+    accept_loss(&fs.kill_image()).unwrap();
+    corrupt_value(&fs, 202, 400);
+    assert!(accept_loss(&fs).unwrap_err().to_string().ends_with("--discard 1`"));
 }
 
 #[test]
@@ -242,17 +308,18 @@ fn a_running_engine_rewrites_a_damaged_value_from_memory() {
     assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
 }
 
+fn truncate(fs: &SimFs, key: u64, last: u64) {
+    let request = RepairOptions { keep_to: Some(last), ..RepairOptions::default() };
+    let request = request.for_group(Some(key));
+    let plan = request.plan(fs).unwrap();
+    let loss = plan.to_accept().unwrap();
+    let accept = Some(loss.first..=loss.last.unwrap());
+    let how = ApplyOptions { accept, options: model::options(), ..ApplyOptions::default() };
+    request.apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &how).unwrap();
+}
+
 #[test]
 fn a_truncated_companion_is_noticed_and_a_truncated_region_needs_consent() {
-    let truncate = |fs: &SimFs, key, last| {
-        let request = RepairOptions { keep_to: Some(last), ..RepairOptions::default() };
-        let request = request.for_group(Some(key));
-        let plan = request.plan(fs).unwrap();
-        let loss = plan.to_accept().unwrap();
-        let accept = Some(loss.first..=loss.last.unwrap());
-        let how = ApplyOptions { accept, options: model::options(), ..ApplyOptions::default() };
-        request.apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &how).unwrap();
-    };
     let accepted = Resolution { accepts_loss: true, ..Resolution::default() };
     let (fs, _) = two_versions();
     truncate(&fs, companions(&fs)[0].0, 2);
