@@ -3,20 +3,25 @@
 //! The test plays the leader. The follower runs the production code, as in any simulated cluster.
 
 use std::{
+    collections::BTreeSet,
     io::{self, Read, Write},
     sync::Arc,
 };
 
 use bytes::Bytes;
 use hardlog::{
-    DataLoss, Entry, EntryId, Index, Log, OnDamage, fs::sim::SimFs, snapshot::SnapshotOffer,
+    DataLoss, Entry, EntryId, Index, Log, OnDamage,
+    fs::{Dir, sim::SimFs},
+    internal::{OnlyCopyStep, acknowledge_losses, layout::segment_name},
+    repair::{ApplyOptions, RepairOptions},
+    snapshot::SnapshotOffer,
 };
 
 use super::{
     matrix::{self, COMMITTED, Client},
     process::{NodeParams, NodeProcess, ProcessId, Start, Worker},
     recovery::Recovery,
-    tools::options,
+    tools::{options, verify},
 };
 use crate::{
     call::AdminRequest,
@@ -103,11 +108,11 @@ impl FrozenSnapshot for Machine {
     }
 }
 
-/// Starts a process. If a repair has lost the node's identity, follows the error's advice.
+/// Starts a process. It abstains only if it has to, and a verification advises that.
 fn launch(disk: &SimFs, machine: Machine, heals: bool) -> Result<Start, String> {
     let start = |abstain| NodeProcess::start(params(disk, heals, abstain), Box::new(machine));
     match start(false) {
-        Err(Error::Nameless) => start(true),
+        Err(Error::Nameless) if verify(disk).may_lack_identity() => start(true),
         started => started,
     }
     .map_err(|e| e.to_string())
@@ -250,10 +255,12 @@ impl Client for NodeProcess {
 
     /// A node that has only lost entries starts as it is, and does not vote.
     fn accept_loss(disk: &SimFs) {
-        let is_nameless = matches!(Rescue::plan(&open(disk)), Err(Error::Nameless));
-        if is_nameless {
-            // The error advises one start, which records the identity.
-            drop(launch(disk, Machine::default(), false));
+        if verify(disk).may_lack_identity() {
+            // This start restores the identity, even if it then fails.
+            drop(NodeProcess::start(params(disk, false, true), Box::new(Machine::default())));
+        }
+        if verify(disk).only_copy_step() == Some(OnlyCopyStep::Acknowledge) {
+            return acknowledge_losses(Arc::new(disk.clone()), &options(), &[None]).unwrap();
         }
         let mut log = open(disk);
         if log.data_loss() == Some(DataLoss::Vote) {
@@ -298,4 +305,40 @@ fn open(disk: &SimFs) -> Log {
 #[test]
 fn after_any_single_fault_the_advice_keeps_or_names_every_entry() {
     matrix::run::<NodeProcess>();
+}
+
+/// Every later segment repeats the identity, so this log has only one.
+#[test]
+fn the_advice_starts_a_node_that_has_lost_its_identity() {
+    let intact = SimFs::new(1);
+    let options = options().create_if_missing(true).segment_size(128 << 10);
+    let params = NodeParams { options: options.clone(), ..params(&intact, false, false) };
+    let mut node =
+        resume(NodeProcess::start(params, Box::new(Machine::default())).unwrap()).unwrap();
+    append(&mut node, Entry::new(1, 1, Payload::no_op_with_cluster_identity(7)), 1);
+    Client::append(&mut node, matrix::id(2), "command".to_owned(), 2);
+    Client::close(node);
+    let name = segment_name(1);
+    let pages = verify(&intact).segments[0].end.div_ceil(4096);
+    let mut losses = BTreeSet::new();
+    for (from, to) in (2..pages).flat_map(|from| (from + 1..=pages).map(move |to| (from, to))) {
+        let disk = intact.kill_image();
+        disk.zero(Dir::Root, &name, from * 4096..to * 4096);
+        let request = RepairOptions::default().for_group(None);
+        let plan = request.plan(&disk).unwrap();
+        let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(Index::MAX));
+        let how = ApplyOptions { accept, options: options.clone(), ..ApplyOptions::default() };
+        let report = request.apply(&(Arc::new(disk.clone()) as _), &how).unwrap().report;
+        if report.summary.has_lost_start() {
+            // The advice says that the state cannot be rebuilt.
+            continue;
+        }
+        losses.extend(report.data_loss().filter(|_| report.may_lack_identity()));
+        if report.only_copy_step().is_some() {
+            NodeProcess::accept_loss(&disk);
+        }
+        let started = launch(&disk, Machine::default(), false).and_then(resume);
+        assert_eq!(started.err(), None, "pages {from}..{to}: {report}");
+    }
+    assert!(losses.contains(&DataLoss::UnprovenTail) && losses.len() > 1, "{losses:?}");
 }

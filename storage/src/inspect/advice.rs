@@ -19,7 +19,7 @@ use super::report::{Condition, GroupSummary, Outcome, SnapshotReport, Summary, V
 use crate::{
     assess::finding::{Code, Finding, ReadFailure, Severity},
     batch::groups::GroupNumber,
-    hard_state::data_loss::DataLoss,
+    hard_state::{data_loss::DataLoss, slots},
     layout::SnapshotName,
     snapshot::continuity::{is_past_log, may_cover_lost_entries},
 };
@@ -146,12 +146,9 @@ impl VerifyReport {
     /// Returns the log of the group `number` if it may have lost any number of its last batches.
     /// After an open, only the record of a lost vote shows that the newest segment was truncated.
     pub(crate) fn log_with_lost_end(&self, number: GroupNumber) -> Option<&Summary> {
-        let log = match self.groups.binary_search_by_key(&number, |group| group.number) {
-            Ok(at) => &self.groups[at].log,
-            Err(_) if number == 0 => &self.summary,
-            Err(_) => return None,
-        };
-        (log.data_loss() == Some(DataLoss::Vote)).then_some(log)
+        let at = self.groups.binary_search_by_key(&number, |group| group.number).ok();
+        let log = at.map(|at| &self.groups[at].log).or((number == 0).then_some(&self.summary));
+        log.filter(|log| log.data_loss() == Some(DataLoss::Vote))
     }
 
     /// Returns what to do with the node. A quick verification can miss damage in older segments.
@@ -222,6 +219,19 @@ impl VerifyReport {
     #[must_use]
     pub fn is_raft_node(&self) -> bool {
         self.groups.is_empty() && self.summary.is_raft_node()
+    }
+
+    /// Returns whether the log may be that of a node of `hardlog-raft` that has lost its identity.
+    /// The slots that would prove it are the lost ones. Only a start with `abstain` restores them,
+    /// and only until the loss is acknowledged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_lack_identity(&self) -> bool {
+        let (log, keys) = (&self.summary, slots::FIRST_MEMBERS_SLOT..=slots::ORIGIN_SLOT);
+        let is_lacking = log.meta.len() == log.slots && log.slot(slots::NODE_SLOT).is_none();
+        let is_plausible = log.meta.iter().any(|slot| keys.contains(&slot.0))
+            || log.data_loss() > Some(DataLoss::UnprovenTail);
+        self.groups.is_empty() && log.maybe_lost.is_some() && is_lacking && is_plausible
     }
 
     /// With any other error, an operator should investigate before the node starts.

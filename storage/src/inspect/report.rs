@@ -375,7 +375,7 @@ impl VerifyReport {
 
     /// Returns the result for a directory that must not only open but be complete, such as a backup.
     /// It is [`Self::outcome`], except that [losses](Self::losses) and a
-    /// [lost vote](Self::vote_maybe_lost) count as damage. `wal-tool` exits with its code.
+    /// [lost vote](Self::vote_maybe_lost) count as damage.
     #[must_use]
     pub fn outcome_as_copy(&self) -> Outcome {
         let has_loss = self.losses().next().is_some() || self.vote_maybe_lost();

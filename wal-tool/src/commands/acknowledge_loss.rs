@@ -66,6 +66,7 @@ struct Plan<'a> {
     /// The files that are moved to `quarantine/`, in all logs.
     snapshots: Vec<&'a SnapshotReport>,
     is_backup_copy: bool,
+    may_lack_identity: bool,
     digest: String,
 }
 
@@ -148,7 +149,14 @@ impl<'a> Plan<'a> {
         (end, format!("{logs:?}")).hash(&mut hasher);
         let snapshots = report.snapshots_to_quarantine().collect();
         let is_backup_copy = report.is_backup_copy;
-        Self { logs, snapshots, is_backup_copy, digest: format!("{:016x}", hasher.finish()) }
+        let digest = format!("{:016x}", hasher.finish());
+        Self {
+            logs,
+            snapshots,
+            is_backup_copy,
+            may_lack_identity: report.may_lack_identity(),
+            digest,
+        }
     }
 
     fn confirm(&self, args: &Args, out: &mut Out) -> Result<(), Failure> {
@@ -196,6 +204,9 @@ impl<'a> Plan<'a> {
         }
         let word = out.styled(Style::Bad, "DANGER");
         out.line(&word)?;
+        if self.may_lack_identity {
+            out.paragraph("  ", advice::IDENTITY_FIRST)?;
+        }
         out.paragraph("  ", DANGER)
     }
 

@@ -23,6 +23,7 @@ use crate::{
     formats::manifest::{self, Manifest},
     input::log_path::{backup_dir, log_dir},
     report::{
+        advice,
         copy::{print_damage, print_summary, with_progress},
         json::ModeFields,
         next,
@@ -90,7 +91,8 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
             ))?;
         }
         if code == DAMAGED {
-            out.line("  The log is damaged, and the backup contains the same damage.")?;
+            let verdict = advice::verdict(&backup.report);
+            out.line(&format!("  {verdict}: this holds for the log, and for its backup."))?;
             print_damage(&backup.report, &args.dir, out)?;
         }
         let (to, dir) = (next::shell_quote(&args.to), next::shell_quote(&args.dir));

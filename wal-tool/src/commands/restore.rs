@@ -74,12 +74,11 @@ pub(crate) fn run(args: &Args, keys: &KeyFiles, out: &mut Out) -> CommandResult 
         finding.file = args.dir.join(name);
     }
     let report = &backup.report;
-    // An earlier release could leave the evidence of damage out of the copy.
-    let outcome = match report.outcome_as_copy() {
-        Outcome::Clean | Outcome::Heals if listed.was_damaged() => Outcome::Damaged,
-        outcome => outcome,
+    let hides_damage = listed.hides_damage(report);
+    let (code, verdict) = match hides_damage {
+        true => (DAMAGED, json::verdict(Outcome::Damaged)),
+        false => (report.outcome_as_copy().code(), json::verdict_of(report)),
     };
-    let code = outcome.code();
     if out.human() {
         print_summary(&backup, "restored to", &args.dir, out)?;
         if is_authenticated && let Some(id) = report.key_id {
@@ -87,8 +86,8 @@ pub(crate) fn run(args: &Args, keys: &KeyFiles, out: &mut Out) -> CommandResult 
         } else if report.mode != Mode::Encrypted && !keys.is_empty() {
             out.line("  not authenticated: the backup is not encrypted, so the key was not used")?;
         }
-        out.line(&format!("  {}", outcome.name().to_lowercase()))?;
-        if outcome != report.outcome_as_copy() {
+        out.line(&format!("  {verdict}"))?;
+        if hides_damage {
             out.line("  The log was damaged when it was backed up, so this copy may lack data.")?;
         } else if code == DAMAGED {
             print_damage(report, &args.dir, out)?;
@@ -99,7 +98,7 @@ pub(crate) fn run(args: &Args, keys: &KeyFiles, out: &mut Out) -> CommandResult 
             schema: "wal-tool.restore/1",
             exit: code,
             dir: args.dir.display().to_string(),
-            verdict: json::verdict(outcome),
+            verdict,
             authenticated: is_authenticated,
             files: backup.files.len(),
             bytes: backup.bytes(),

@@ -268,8 +268,7 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     for trouble in &report.troubles {
         out.line(&format!("  ? {trouble}"))?;
     }
-    let outcome = report.outcome();
-    let style = match outcome {
+    let style = match report.outcome_as_copy() {
         Outcome::Clean => Style::Good,
         Outcome::Heals => Style::Warn,
         _ => Style::Bad,

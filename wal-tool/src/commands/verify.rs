@@ -182,8 +182,7 @@ fn list_intact(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
 }
 
 fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
-    let outcome = report.outcome();
-    let style = match outcome {
+    let style = match report.outcome_as_copy() {
         Outcome::Clean => Style::Good,
         Outcome::Heals => Style::Warn,
         _ => Style::Bad,

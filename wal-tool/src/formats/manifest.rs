@@ -20,7 +20,10 @@ use serde::{Deserialize, Serialize};
 
 use super::decoded;
 use crate::{
-    base::{exit::Failure, json_value::to_json},
+    base::{
+        exit::{DAMAGED, Failure},
+        json_value::to_json,
+    },
     report::json::{self, Crc, Tagged},
 };
 
@@ -66,7 +69,7 @@ impl Manifest {
         };
         Self {
             log: backup.report.summary.log_id.map(|id| id.to_string()),
-            verdict: json::verdict(backup.report.outcome_as_copy()),
+            verdict: json::verdict_of(&backup.report),
             files: backup.files.iter().map(row).collect(),
         }
     }
@@ -102,9 +105,10 @@ impl Manifest {
         }
     }
 
-    /// Returns whether the log was damaged when it was copied.
-    pub(crate) fn was_damaged(&self) -> bool {
-        self.verdict == json::verdict(Outcome::Damaged)
+    /// Returns whether the log was damaged when it was copied, although the verification of the
+    /// `copy` finds nothing. An earlier release could leave the evidence out of a backup.
+    pub(crate) fn hides_damage(&self, copy: &VerifyReport) -> bool {
+        self.verdict == json::verdict(Outcome::Damaged) && copy.outcome_as_copy().code() < DAMAGED
     }
 }
 
@@ -116,7 +120,17 @@ pub(crate) fn check_backup(dir: &Path, report: &VerifyReport) -> Result<(), Fail
         return Ok(());
     }
     let path = backup.join(MANIFEST);
-    read(&path)?.compare(&path, &describe_files(&DiskFs::new(dir), report.quick)?, report.quick)
+    let listed = read(&path)?;
+    listed.compare(&path, &describe_files(&DiskFs::new(dir), report.quick)?, report.quick)?;
+    // A quick check may only have missed the damage.
+    if !report.quick && listed.hides_damage(report) {
+        return Err(Failure::Damaged(format!(
+            "the backup may lack data: {} records that the log was damaged when it was copied; use \
+             another backup",
+            path.display()
+        )));
+    }
+    Ok(())
 }
 
 /// Writes the manifest of the backup in `dir`, and reads it back.

@@ -28,8 +28,6 @@ use crate::{
 pub(crate) const VOTE_WARNING: &str =
     "  A vote may be lost: do not let this node vote under its old id.";
 
-const WITH_LOSS: &str = "OPENS WITH A LOSS";
-
 const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes and entries, so it \
     refuses to vote. If a majority of the nodes survives, add a node with a new id instead. \
     Otherwise stop all other nodes permanently, and treat this as the only copy. Under openraft or \
@@ -38,6 +36,11 @@ const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes 
 const NO_NEW_GROUPS: &str = "The default log records a lost vote, so Groups::add fails: a group \
     with the same key may have voted, and been lost. First call acknowledge_loss on the default log, \
     and add groups only as new members.";
+
+/// An acknowledgement would remove the evidence that lets the node claim its log again.
+pub(crate) const IDENTITY_FIRST: &str = "Under hardlog-kv or hardlog-raft, do not acknowledge the \
+    loss yet, because it includes the node's identity. Start the node once with --abstain, which \
+    restores that, and verify again.";
 
 /// hardlog-raft-engine cannot keep a region from voting, so it refuses the whole directory.
 pub(crate) const RESOLVE_FIRST: &str = "hardlog-raft-engine does not start while a region is corrupt or has \
@@ -96,12 +99,13 @@ pub(crate) fn is_group_warning(finding: &Finding) -> bool {
 /// Returns the verdict in text output. A directory with corrupt groups, a recorded loss or a
 /// truncated segment opens, but does not heal.
 pub(crate) fn verdict(report: &VerifyReport) -> &'static str {
+    let has_loss = report.outcome_as_copy() == Outcome::Damaged
+        || report.refuses_new_groups()
+        || has_only_recorded_loss(report);
     match report.outcome() {
-        Outcome::Clean if report.vote_maybe_lost() || report.refuses_new_groups() => WITH_LOSS,
         Outcome::Heals if report.findings.iter().any(is_group_warning) => "CORRUPT GROUPS",
-        Outcome::Heals if report.losses().next().is_some() || has_only_recorded_loss(report) => {
-            WITH_LOSS
-        }
+        // A quick check misses some warnings, so they must not decide this.
+        Outcome::Clean | Outcome::Heals if has_loss => "OPENS WITH A LOSS",
         outcome => outcome.name(),
     }
 }
@@ -173,7 +177,8 @@ pub(crate) fn print(
 /// Prints the way on for a log that has no replica.
 fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     let backup = location::backup_dir(dir);
-    let (text, command) = match report.only_copy_step() {
+    let step = report.only_copy_step();
+    let (text, command) = match step {
         None => return Ok(()),
         Some(OnlyCopyStep::Rescue | OnlyCopyStep::Acknowledge) if backup != dir => (
             "restore it, and verify the new directory",
@@ -202,7 +207,11 @@ fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::
         Some(OnlyCopyStep::Repair(key)) => step_for_damage(report, key, dir),
     };
     out.paragraph("  ", &format!("If this is the only copy, {text}:"))?;
-    out.line(&format!("    {command}"))
+    out.line(&format!("    {command}"))?;
+    if step == Some(OnlyCopyStep::Acknowledge) && backup == dir && report.may_lack_identity() {
+        out.paragraph("  ", IDENTITY_FIRST)?;
+    }
+    Ok(())
 }
 
 /// Returns the purpose and the command of the step for a damaged only copy. `first` is the first log
@@ -334,6 +343,10 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
     }
     if advice == Advice::StartWithoutVoting {
         reasons.push("Synced data was lost. For hardlog-kv, pass --abstain.".to_owned());
+    } else if advice == Advice::Start && report.may_lack_identity() {
+        let text = "Under hardlog-kv or hardlog-raft, pass --abstain: the log has lost the node's \
+                    identity.";
+        reasons.push(text.to_owned());
     } else if report.data_loss() == Some(DataLoss::SyncedData) {
         reasons
             .push("Synced data was lost: do not let this node vote until it has caught up.".into());

@@ -3,17 +3,21 @@
 use std::{fs, ops::ControlFlow, path::Path};
 
 use hardlog::{
-    Groups, Log,
+    Class, Groups, Log,
     fs::DiskFs,
     inspect::{LiveEntries, LiveItem},
-    internal::{self, DumpOptions, DumpRow, layout::segment_name},
+    internal::{
+        self, DumpOptions, DumpRow,
+        layout::segment_name,
+        slots::{FIRST_MEMBERS_SLOT, NODE_SLOT, ORIGIN_SLOT},
+    },
 };
 
 use crate::{
-    code,
+    code, codes,
     copies::record_lost_votes,
     directories as logs,
-    drills::{apply, set_up},
+    drills::{apply, output_of, set_up},
     keys::succeed,
     salvage::{Fault, append, damage, options, payload},
     text, tool,
@@ -81,7 +85,83 @@ fn a_plan_has_the_verdict_of_a_verification() {
     record_lost_votes(home);
     assert!(text(&tool(home, "verify n1").stdout).contains("RESULT  OPENS WITH A LOSS"));
     assert_eq!(after("found ", &text(&tool(home, "repair n1").stdout)), "OPENS WITH A LOSS");
-    assert_eq!(crate::keys::json(home, "repair n1")["verdict"], "opens with a loss");
+    assert_eq!(common_verdict(home), ("opens with a loss".to_owned(), 3));
+}
+
+/// Asserts that all commands give `n1` one verdict, and returns that with the exit code of a backup.
+fn common_verdict(home: &Path) -> (String, i32) {
+    let ask = |command: &str| {
+        let output = tool(home, &format!("{command} --json"));
+        let object: serde_json::Value = serde_json::from_slice(&output.stdout).expect("valid JSON");
+        (object["verdict"].as_str().expect("a verdict").to_owned(), code(&output))
+    };
+    let verified = ask("verify n1");
+    let copied = ask("backup n1 saved");
+    let restored = ask("restore saved new");
+    let checks = ["status n1", "groups n1", "repair n1", "verify saved", "verify new"].map(ask);
+    // A quick check and a copy can both miss damage to data that nothing needs.
+    let sound = |verdict: &str| verdict.replace("heals on open", "clean");
+    for (verdict, _) in checks.iter().chain([&copied, &restored]) {
+        assert_eq!(sound(verdict), sound(&verified.0), "{checks:?}, {copied:?}, {restored:?}");
+    }
+    assert!(checks.iter().all(|it| it.1.max(1) == verified.1.max(1)), "{checks:?}, {verified:?}");
+    assert_eq!(copied.1.max(1), restored.1.max(1));
+    let exported = code(&tool(home, "export n1 --all-groups"));
+    assert!(exported == 0 && verified.1 < 3 || exported == 3 && copied.1 == 3, "{verified:?}");
+    for copy in ["saved", "new"] {
+        fs::remove_dir_all(home.join(copy)).expect("remove the copy");
+    }
+    (verified.0, copied.1.max(verified.1))
+}
+
+#[test]
+fn all_commands_give_one_verdict_before_and_after_a_repair() {
+    let cases = [
+        (logs::healthy(), ("clean", 0)),
+        (logs::torn(), ("heals on open", 1)),
+        (logs::gap(), ("damaged", 3)),
+        (logs::many_corrupt(), ("corrupt groups", 3)),
+        (codes::truncated(), ("opens with a loss", 3)),
+    ];
+    for (disk, expected) in cases {
+        let home = set_up(&[("n1", disk)]);
+        let home = home.path();
+        let (verdict, exit) = common_verdict(home);
+        assert_eq!((verdict.as_str(), exit), expected);
+        let repaired = apply(home, "repair n1");
+        let (verdict, exit) = common_verdict(home);
+        let result = format!("RESULT {}", verdict.to_uppercase());
+        assert!(expected.1 < 3 || repaired.contains(&result), "{repaired}");
+        assert_eq!(exit == 3, repaired.contains("vote may be lost"), "{repaired}");
+        apply(home, "acknowledge-loss n1");
+        assert!(common_verdict(home).1 <= 1, "{expected:?}");
+    }
+}
+
+#[test]
+fn the_advice_says_how_a_node_gets_its_lost_identity_back() {
+    for (has_lost_entries, advice) in [(false, "pass --abstain"), (true, "once with --abstain")] {
+        let home = set_up(&[]);
+        let (home, dir) = (home.path(), home.path().join("n1"));
+        let (mut log, _) = Log::open(&dir, options().create_if_missing(true)).expect("create");
+        log.save_meta(NODE_SLOT, Class::Ordered, &[1; 17]).expect("save the identity");
+        log.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, b"founders").expect("save the members");
+        log.sync().expect("sync the log");
+        log.save_vote(1, 1).and_then(|_| log.sync()).expect("save the vote");
+        log.save_meta(ORIGIN_SLOT, Class::Promise, &[0; 4]).expect("save the origin");
+        append(&mut log, 1, 100);
+        log.close().expect("close cleanly");
+        damage(&dir, "founders", Fault::ZeroedPage);
+        if has_lost_entries {
+            damage(&dir, &payload(80), Fault::FlippedBit);
+        }
+        assert!(apply(home, "repair n1").contains(advice));
+        let commands = ["verify n1", "status n1", "acknowledge-loss n1"];
+        for command in &commands[..2 + usize::from(has_lost_entries)] {
+            let printed = output_of(home, command);
+            assert!(printed.contains(advice) && printed.contains("identity"), "{printed}");
+        }
+    }
 }
 
 #[test]

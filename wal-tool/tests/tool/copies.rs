@@ -113,7 +113,9 @@ fn restore_reports_the_damage_that_only_the_manifest_records() {
     let path = home.join("kept/manifest.json");
     let manifest = fs::read_to_string(&path).expect("read the manifest");
     fs::write(&path, manifest.replace("\"clean\"", "\"damaged\"")).expect("write the manifest");
-    assert_eq!(code(&tool(home, "restore kept new")), 3);
+    for command in ["restore kept new", "verify kept"] {
+        assert_eq!(code(&tool(home, command)), 3, "{command}");
+    }
 }
 
 #[test]

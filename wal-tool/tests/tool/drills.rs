@@ -26,7 +26,7 @@ pub(crate) fn set_up(directories: &[(&str, SimFs)]) -> tempfile::TempDir {
 }
 
 /// Returns the output of a command, with its lines joined.
-fn output_of(home: &Path, arguments: &str) -> String {
+pub(crate) fn output_of(home: &Path, arguments: &str) -> String {
     text(&tool(home, arguments).stdout).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 

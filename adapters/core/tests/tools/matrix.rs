@@ -176,7 +176,7 @@ fn repair<C: Client>(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Pla
         let replica = replica.map(|disk| disk as &dyn Fs);
         let request = RepairOptions { replica, ..RepairOptions::default() }.for_group(group);
         let plan = request.plan(disk).unwrap();
-        assert_eq!((plan.outcome, plan.report.advice()), (report.outcome(), report.advice()));
+        assert_eq!((plan.outcome, verdict(&plan.report)), (report.outcome(), verdict(&report)));
         assert_checks_agree(disk, &report, C::GROUP);
         if let Some(why) = plan.hopeless {
             return Err(why);
@@ -184,6 +184,7 @@ fn repair<C: Client>(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Pla
         let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
         let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
         report = request.apply(&(Arc::new(disk.clone()) as _), &how).unwrap().report;
+        assert_eq!(verdict(&report), verdict(&verify(disk)), "{report} after {plan:?}");
         plans.push(plan);
         next = match report.only_copy_step() {
             Some(OnlyCopyStep::Repair(group)) if C::GROUP.is_some() => Some(group),
@@ -195,17 +196,25 @@ fn repair<C: Client>(disk: &SimFs, replica: Option<&SimFs>) -> Result<Option<Pla
     Ok(plans.into_iter().find(|plan| plan.group == C::GROUP))
 }
 
+/// Returns the exit code of a directory's backup, and its advice.
+fn verdict(report: &VerifyReport) -> (u8, Advice) {
+    (report.outcome_as_copy().code(), report.advice())
+}
+
 /// Asserts that a quick check, a backup, its restore and an export of the log `key` say the same of
 /// `disk` as the `full` verification, except that the quick one may miss damage.
 fn assert_checks_agree(disk: &SimFs, full: &VerifyReport, key: Option<u64>) {
     let quick = inspect::verify(disk, VerifyOptions::new().quick(true), &mut |_| {}).unwrap();
+    let is_damaged = |report: &VerifyReport| report.outcome_as_copy() == Outcome::Damaged;
+    if full.outcome() != Outcome::Damaged || is_damaged(&quick) {
+        assert_eq!(is_damaged(&quick), is_damaged(full), "{quick}, but in full {full}");
+    }
     if full.outcome() != Outcome::Damaged {
         assert_eq!(quick.advice(), full.advice(), "{quick}, but in full {full}");
     }
     let saved = SimFs::new(0);
     let copy = backup(disk, &saved, &mut |_| {}).unwrap().report;
     let restored = restore(&saved, &SimFs::new(0), &mut |_| {}).unwrap().report;
-    let is_damaged = |report: &VerifyReport| report.outcome_as_copy() == Outcome::Damaged;
     for other in [copy, restored] {
         assert_eq!(is_damaged(&other), is_damaged(full), "a copy is {other}, but the log {full}");
     }
@@ -344,6 +353,8 @@ fn check<C: Client>(intact: &SimFs, fault: &(Dir, String, Fault), peer: &SimFs, 
         && log.snapshot_mark().is_none_or(|mark| mark.id.index + 1 < log.first_log_index());
     if verify(&disk).logs_with_loss().next().is_some() {
         C::accept_loss(&disk);
+        let report = verify(&disk);
+        assert!(report.outcome_as_copy().code() <= 1, "{report} after its loss was accepted");
     }
     // A group has no snapshot from which its state machine could be rebuilt anyway.
     if !is_start_lost || C::GROUP.is_some() {

@@ -63,8 +63,8 @@ fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
 }
 
 fn summary(report: &VerifyReport) -> String {
+    let verdict = advice::verdict(report);
     if !report.groups.is_empty() {
-        let verdict = advice::verdict(report);
         return format!("{}  {verdict}", group_text::counted(report));
     }
     let window = match report.summary.window {
@@ -72,5 +72,5 @@ fn summary(report: &VerifyReport) -> String {
         Some(_) => "empty".to_owned(),
         None => "unknown".to_owned(),
     };
-    format!("{window}  {}", report.outcome().name())
+    format!("{window}  {verdict}")
 }
