@@ -10,7 +10,7 @@ pub use crate::{
     repair::{acknowledge::acknowledge_losses, inherit::inherit_losses},
 };
 pub use crate::{
-    clients::{HEAD_HAS_COMPANION, HEAD_HAS_ID, HEAD_SLOT, openraft::OpenraftSlots},
+    clients::openraft::OpenraftSlots,
     cpu::prefetch::{PREFETCH_DISTANCE, prefetch_shared},
     error::shell::{invoked_as, is_printable, printable, shell_quote, shell_word},
     fs::{

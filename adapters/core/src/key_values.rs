@@ -22,18 +22,18 @@
 
 use std::collections::BTreeMap;
 
-pub use hardlog::internal::HEAD_SLOT;
-use hardlog::{
-    internal::{HEAD_HAS_COMPANION as HAS_COMPANION, HEAD_HAS_ID as HAS_ID},
-    types::{META_LEN_MAX, META_SLOTS_MAX},
-};
+use hardlog::types::{META_LEN_MAX, META_SLOTS_MAX};
 
+/// The slot with the first 4 KiB of a head. The next slots hold the rest.
+pub const HEAD_SLOT: u64 = u64::from_le_bytes(*b"\0regions");
 /// The longest head. One slot stays free for a repair.
 pub const HEAD_LEN_MAX: usize = (META_SLOTS_MAX - 1) * META_LEN_MAX;
 /// The slot in which a companion that has records stores its region's id.
 pub const OWNER_SLOT: u64 = HEAD_SLOT - 1;
 
 const EXISTS: u8 = 1;
+const HAS_ID: u8 = 2;
+const HAS_COMPANION: u8 = 4;
 
 /// Joins the slots of a head. `slot` returns a slot by its key.
 pub fn join_head<V: AsRef<[u8]>>(slot: impl Fn(u64) -> Option<V>) -> Vec<u8> {

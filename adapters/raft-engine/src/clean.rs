@@ -19,8 +19,9 @@ use crate::{
 /// The companions that one write cleans on a full disk. This bounds its latency.
 const COMPANIONS_PER_WRITE_MAX: usize = 16;
 
-/// Replaces the damaged entries of all companions. A failure is only logged.
-pub(crate) fn replace_damaged(store: &Store) {
+/// Replaces the damaged entries of all companions. Logs each failure, and returns the last.
+pub(crate) fn replace_damaged(store: &Store) -> Option<Error> {
+    let mut failure = None;
     for region in store.companion_owners() {
         let Some(last) = region.lock().companion.as_ref().and_then(|it| it.last_damaged()) else {
             continue;
@@ -36,9 +37,11 @@ pub(crate) fn replace_damaged(store: &Store) {
             }
             Err(error) => {
                 tracing::error!(%error, region, "failed to rewrite damaged key-values; will retry");
+                failure = Some(error);
             }
         }
     }
+    failure
 }
 
 /// Trims the companions with the most garbage, if a write has found the disk full. The log counts

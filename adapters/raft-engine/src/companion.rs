@@ -138,6 +138,16 @@ pub(crate) struct Replay {
     skipped: Vec<u64>,
 }
 
+/// A companion that an open has read.
+pub(crate) struct Loaded {
+    pub(crate) companion: Companion,
+    pub(crate) map: Map,
+    /// Whether the readable entries are shown to be what the region's head describes. Damage to the
+    /// payload of a put that a later entry or the head overrides is normally harmless.
+    pub(crate) is_current: bool,
+    pub(crate) skipped_count: usize,
+}
+
 impl Companion {
     /// Describes a group without entries.
     pub(crate) fn empty(key: u64, log: Log) -> Self {
@@ -173,10 +183,8 @@ impl Companion {
         replays
     }
 
-    /// Finishes the replay that [`Self::replay_all`] has `started`. Also returns whether the readable
-    /// entries are shown to be what `link` describes, or `None` if they are not although none was
-    /// skipped. Damage to the payload of a put that a later entry or `head` overrides is normally
-    /// harmless.
+    /// Finishes the replay that [`Self::replay_all`] has `started`. Returns `None` if the group is
+    /// no valid companion.
     ///
     /// # Errors
     /// `Io`.
@@ -185,7 +193,7 @@ impl Companion {
         link: CompanionLink,
         head: &[Record<'_>],
         started: Option<Replay>,
-    ) -> Result<Option<(Self, Map, bool)>> {
+    ) -> Result<Option<Loaded>> {
         let log = groups.get(link.key).map_err(Error::from_log)?;
         let mut companion = Self::empty(link.key, log);
         let mut read_error = None;
@@ -199,15 +207,30 @@ impl Companion {
         let visible = replay.map.values().filter(|put| !put.is_in(head));
         let visible = visible.map(|put| (put.index, &put.encoded[..]));
         let is_current = companion.unreadable(&replay).is_current(link, sum, visible);
-        if !is_current && (read_error.is_some() || replay.skipped.is_empty()) {
-            return read_error.map_or(Ok(None), |error| Err(Error::from_log(error)));
+        if let Some(error) = read_error.filter(|_| !is_current) {
+            return Err(Error::from_log(error));
         }
         companion.last_skipped = replay.skipped.last().copied();
         assert_eq!(replay.first, companion.first, "the replay starts at the wrong entry");
         companion.entries = replay.entries;
         companion.totals = replay.totals;
         let is_valid = !(is_current && replay.map.is_empty());
-        Ok(is_valid.then_some((companion, replay.map, is_current)))
+        let (map, skipped_count) = (replay.map, replay.skipped.len());
+        Ok(is_valid.then_some(Loaded { companion, map, is_current, skipped_count }))
+    }
+
+    /// Where the log ended when the region had this `link` and `head`, if that was before its last
+    /// entry, and no value of that time has been trimmed since.
+    pub(crate) fn earlier_end(&self, link: CompanionLink, head: &[Record<'_>]) -> Option<u64> {
+        let mut replay = Replay { first: self.first, ..Replay::default() };
+        let entries = self.log.entries(self.first..self.log.next_log_index(), u64::MAX);
+        let ends = entries.map_while(hardlog::Result::ok).filter_map(|entry| {
+            let is_same = visible_digest(replay.totals, &replay.map, head) == link.digest;
+            let end = (is_same && !replay.map.is_empty()).then(|| replay.end());
+            replay.append(entry.detach().payload);
+            end
+        });
+        ends.last()
     }
 
     /// Describes the entries that `replay` has skipped.

@@ -49,6 +49,7 @@ mod pending;
 mod perf;
 mod plan;
 mod purge;
+mod realign;
 mod region;
 mod size;
 mod store;

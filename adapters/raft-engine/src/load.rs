@@ -11,22 +11,19 @@ use std::{
     sync::Arc,
 };
 
-use hardlog::{DataLoss, Groups, HardState, Log, LogReader, error::Damage};
-use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, join_head};
+use hardlog::{DataLoss, Groups, HardState, Index, Log, LogReader, error::Damage};
+use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, Record, join_head};
 
 use crate::{
     Config, Error, RecoveryMode, Result,
-    companion::{Companion, Replay},
+    companion::{Companion, Loaded, Replay},
+    realign::{self, Step, first_suspect},
     region::{Region, records_of},
     store::{Keys, Store, Table},
 };
 
 /// An error describes at most this many regions, and only names the others.
 const DESCRIBED_MAX: usize = 2;
-/// The two causes of damage that a [`Resolution`] can accept.
-const LOST_WRITES: &str = "it has lost synced writes";
-const LOST_VALUES: &str = "a change of its keys is unreadable, so a key may be missing, have an \
-    older value, or return after its deletion";
 /// The condition under which a node may continue without some of its regions.
 const REJOIN: &str = "if each removed or missing replica will join its peers as a new member";
 
@@ -37,11 +34,36 @@ pub struct Resolution {
     /// Damaged regions to remove with all their entries and key-values. A Raft replica among them
     /// must join its peers as a new member. Regions that are not damaged are kept.
     pub discard: Vec<u64>,
-    /// Keeps the regions that have lost synced writes, or only have damaged values, unless they are
+    /// Keeps the regions that have lost synced writes, or have damaged values, unless they are
     /// in `discard`. They may lack entries and keys, and have deleted keys and older values,
     /// including an older vote. A directory that may lack whole regions, such as a restored one,
     /// always needs this.
     pub accepts_loss: bool,
+}
+
+/// Why a region is damaged, from the least to the most severe.
+#[derive(Clone, Debug, PartialEq, PartialOrd, thiserror::Error)]
+enum Cause {
+    #[error("it has lost synced writes")]
+    LostWrites,
+    #[error(
+        "the changes of its keys cannot be read in {0} of its records, so as many keys may be \
+         missing, have an older value, or return after their deletion"
+    )]
+    LostValues(usize),
+    #[error(
+        "it has lost synced writes, and not all of its values of that time are left, so keys may be \
+         missing, have older or newer values, or return after their deletion"
+    )]
+    MixedValues,
+    #[error(
+        "it has lost synced writes and has later values, so it cannot keep its entries from {0} on, \
+         which those writes may have replaced, and keys may be missing or have other values"
+    )]
+    LaterValues(Index),
+    /// The only one that a [`Resolution`] cannot accept.
+    #[error("{0}")]
+    Other(String),
 }
 
 /// The regions of a directory, while they are sorted into usable and damaged ones.
@@ -55,9 +77,11 @@ struct Loader<'a> {
     /// The corrupt groups that no region has claimed yet.
     corrupt: HashMap<u64, Damage>,
     /// The causes by region.
-    damaged: BTreeMap<u64, String>,
+    damaged: BTreeMap<u64, Cause>,
     /// The groups of the damaged regions.
     damaged_groups: Vec<u64>,
+    /// What the accepted losses need before the regions can be used.
+    steps: Vec<Step>,
     /// The most severe loss of any group.
     loss: Option<DataLoss>,
 }
@@ -77,14 +101,20 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
         corrupt: HashMap::new(),
         damaged: BTreeMap::new(),
         damaged_groups: Vec::new(),
+        steps: Vec::new(),
         loss: None,
     };
     loader.read_groups()?;
     loader.check(config)?;
-    let Loader { table, keys, damaged, damaged_groups, loss, .. } = loader;
+    let Loader { table, keys, damaged, damaged_groups, steps, loss, .. } = loader;
     if !damaged.is_empty() {
         groups.remove_all(damaged_groups).map_err(Error::from_log)?;
         tracing::error!(dir = config.dir, regions = ?damaged.keys(), "discarded damaged regions");
+    }
+    if !steps.is_empty() {
+        drop(table);
+        realign::apply(&groups, steps).map_err(Error::from_log)?;
+        return load(groups, config, resolution);
     }
     if let Some(loss) = loss {
         let message = match loss {
@@ -121,10 +151,18 @@ impl Loader<'_> {
             self.attach_companion(id, link, started.remove(&link.key))?;
         }
         for (key, damage) in std::mem::take(&mut self.corrupt) {
-            self.add_damage(key, key, format!("its log is corrupt: {damage}"));
+            self.add_damage(key, key, Cause::Other(format!("its log is corrupt: {damage}")));
         }
         for (key, owner) in std::mem::take(&mut self.companions) {
-            self.add_damage(owner, key, "it has lost the reference to its key-values".to_owned());
+            let log = self.groups.get(key).map_err(Error::from_log)?.reader();
+            let has_loss = |it: &Arc<Region>| has_lost_writes(&it.reader) || has_lost_writes(&log);
+            if self.table.get(&owner).is_some_and(has_loss) {
+                // The region has returned to a time before this companion.
+                self.accept(owner, Some(key), Cause::LostWrites, [Step::Remove(key)]);
+            } else {
+                let why = "it has lost the reference to its key-values";
+                self.add_damage(owner, key, Cause::Other(why.to_owned()));
+            }
         }
         for id in self.damaged.keys() {
             let Some(region) = self.table.remove(id) else { continue };
@@ -151,7 +189,7 @@ impl Loader<'_> {
         let header = Header::decode(&head).map(|(header, _)| header);
         let id = header.and_then(|header| header.id).unwrap_or(key);
         if self.is_unaccepted(id, loss) {
-            self.add_damage(id, key, LOST_WRITES.to_owned());
+            self.add_damage(id, key, Cause::LostWrites);
         }
         // A second group for one region is damage, like a head that cannot be decoded.
         let is_duplicate = self.table.contains_key(&id);
@@ -159,7 +197,7 @@ impl Loader<'_> {
             if !is_blank(&reader) {
                 let why = "its group was not written by this release of hardlog-raft-engine, or \
                            has lost its first write";
-                self.add_damage(id, key, why.to_owned());
+                self.add_damage(id, key, Cause::Other(why.to_owned()));
             } else if !self.is_unaccepted(id, loss) {
                 self.keys.spare.insert(key);
             }
@@ -179,46 +217,68 @@ impl Loader<'_> {
         started: Option<Replay>,
     ) -> Result<()> {
         if let Some(damage) = self.corrupt.remove(&link.key) {
-            self.add_damage(id, link.key, format!("its key-values are corrupt: {damage}"));
+            let why = format!("its key-values are corrupt: {damage}");
+            self.add_damage(id, link.key, Cause::Other(why));
             return Ok(());
         }
         let why = format!("some of its key-values, in group {}, are damaged or lost", link.key);
-        if self.companions.remove(&link.key).is_none() {
-            self.damaged.entry(id).or_insert(why);
+        let region = Arc::clone(&self.table[&id]);
+        let mut has_loss = has_lost_writes(&region.reader);
+        // Since the time of an older head, the group may have been given to another region.
+        if self.companions.get(&link.key) != Some(&id) {
+            let cause = if has_loss { Cause::MixedValues } else { Cause::Other(why) };
+            self.accept(id, None, cause, [Step::Link(region.key, None)]);
             return Ok(());
         }
-        let region = Arc::clone(&self.table[&id]);
+        self.companions.remove(&link.key);
         let head = region.view().head.clone();
         let head: Vec<_> = records_of(&head).collect();
-        // Without the digest, only logs that have lost no write show that the values are this
-        // node's, and that none commits the replacements of the region's entries.
-        let is_whole = |loss| loss <= Some(DataLoss::UnprovenTail);
-        let loaded = Companion::load(self.groups, link, &head, started)?;
-        let Some((companion, map, is_current)) = loaded.filter(|(it, _, is_current)| {
-            *is_current || is_whole(it.log.data_loss().max(region.reader.data_loss()))
-        }) else {
-            self.add_damage(id, link.key, why);
+        let Some(loaded) = Companion::load(self.groups, link, &head, started)? else {
+            self.add_damage(id, link.key, Cause::Other(why));
             return Ok(());
         };
-        if !is_current && self.is_kept(id) {
-            // `clean::replace_damaged` trims the unreadable entries, and stores the new digest.
-            tracing::error!(region = id, "continuing without damaged key-values");
-        } else if !is_current {
-            self.add_damage(id, link.key, LOST_VALUES.to_owned());
+        has_loss |= has_lost_writes(&loaded.companion.log.reader());
+        if !loaded.is_current {
+            let (cause, steps) = match has_loss || loaded.skipped_count > 0 {
+                true => plan_realignment(&region, link, &head, &loaded),
+                // These can be another node's values.
+                false => (Cause::Other(why), Vec::new()),
+            };
+            self.accept(id, Some(link.key), cause, steps);
         }
         // An older value, or another node's, can have the same digest as the lost one.
-        if self.is_unaccepted(id, companion.log.data_loss()) {
-            self.add_damage(id, link.key, LOST_WRITES.to_owned());
+        if self.is_unaccepted(id, loaded.companion.log.data_loss()) {
+            self.add_damage(id, link.key, Cause::LostWrites);
         }
-        region.lock().companion = Some(Box::new(companion));
-        region.view_mut().map = Some(map);
+        region.lock().companion = Some(Box::new(loaded.companion));
+        region.view_mut().map = Some(loaded.map);
         self.keys.hidden.insert(link.key, id);
         Ok(())
     }
 
-    fn add_damage(&mut self, region: u64, key: u64, why: String) {
-        self.damaged.entry(region).or_insert(why);
-        self.damaged_groups.push(key);
+    /// Queues `steps` if the resolution accepts the `cause`. Otherwise the region and its group `key`
+    /// are damaged.
+    fn accept(
+        &mut self,
+        region: u64,
+        key: Option<u64>,
+        cause: Cause,
+        steps: impl IntoIterator<Item = Step>,
+    ) {
+        if self.is_kept(region) && !matches!(cause, Cause::Other(_)) {
+            tracing::error!(region, "continuing with a damaged region: {cause}");
+            self.steps.extend(steps);
+        } else {
+            self.add_damage(region, key, cause);
+        }
+    }
+
+    fn add_damage(&mut self, region: u64, key: impl Into<Option<u64>>, cause: Cause) {
+        let known = self.damaged.entry(region).or_insert(Cause::LostWrites);
+        if !matches!(known, Cause::Other(_)) && cause > *known {
+            *known = cause;
+        }
+        self.damaged_groups.extend(key.into());
     }
 
     fn is_kept(&self, region: u64) -> bool {
@@ -278,6 +338,36 @@ impl Loader<'_> {
     }
 }
 
+fn has_lost_writes(log: &LogReader) -> bool {
+    log.data_loss() > Some(DataLoss::UnprovenTail)
+}
+
+/// What a region loses, and needs, to continue with a companion that its head does not describe.
+fn plan_realignment(
+    region: &Region,
+    link: CompanionLink,
+    head: &[Record<'_>],
+    Loaded { companion, map, skipped_count, .. }: &Loaded,
+) -> (Cause, Vec<Step>) {
+    if has_lost_writes(&region.reader)
+        && let Some(end) = companion.earlier_end(link, head)
+    {
+        return (Cause::LostWrites, vec![Step::Truncate(link.key, end)]);
+    }
+    let has_later_values = !map.is_empty() && first_suspect(&companion.log.reader()).is_none();
+    if let Some(from) = first_suspect(&region.reader).filter(|_| has_later_values) {
+        return (Cause::LaterValues(from), vec![Step::Truncate(region.key, from)]);
+    }
+    match *skipped_count {
+        0 if map.is_empty() => {
+            (Cause::MixedValues, vec![Step::Link(region.key, None), Step::Remove(link.key)])
+        }
+        0 => (Cause::MixedValues, vec![Step::Link(region.key, Some(companion.link(map, head)))]),
+        // `clean::replace_damaged` trims the unreadable entries, and stores the new digest.
+        count => (Cause::LostValues(count), Vec::new()),
+    }
+}
+
 /// Whether a group stores nothing.
 fn is_blank(reader: &LogReader) -> bool {
     reader.last_log_index().is_none()
@@ -286,7 +376,7 @@ fn is_blank(reader: &LogReader) -> bool {
         && reader.metas().iter().all(|(_, _, value)| value.is_empty())
 }
 
-fn describe(damaged: &BTreeMap<u64, String>, dir: &str, command: &str) -> String {
+fn describe(damaged: &BTreeMap<u64, Cause>, dir: &str, command: &str) -> String {
     let mut text = String::new();
     for (id, why) in damaged.iter().take(DESCRIBED_MAX) {
         let _ = write!(text, "region {id} is damaged: {why}; ");
@@ -294,9 +384,9 @@ fn describe(damaged: &BTreeMap<u64, String>, dir: &str, command: &str) -> String
     if damaged.len() > DESCRIBED_MAX {
         let _ = write!(text, "{} regions are damaged in all; ", damaged.len());
     }
-    if damaged.values().all(|why| why == LOST_WRITES || why == LOST_VALUES) {
+    if damaged.values().all(|cause| !matches!(cause, Cause::Other(_))) {
         // Lost writes are recorded, so another repair would not bring those back.
-        if damaged.values().any(|why| why == LOST_VALUES) {
+        if damaged.values().any(|cause| matches!(cause, Cause::LostValues(_))) {
             text.push_str("first try `wal-tool repair` with this node's backup as the replica; ");
         }
         let _ = write!(

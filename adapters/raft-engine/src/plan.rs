@@ -272,13 +272,9 @@ impl<'a> Planner<'a> {
     fn save_head(&mut self, old: &[u8], ops: &mut Batch) -> Option<Range<usize>> {
         let new = &self.head;
         let mut has_changed = false;
-        let starts = (0..old.len().max(new.len())).step_by(META_LEN_MAX);
-        for (slot, start) in (HEAD_SLOT..).zip(starts) {
-            let part = |len: usize| start.min(len)..(start + META_LEN_MAX).min(len);
-            if new[part(new.len())] != old[part(old.len())] {
-                ops.save_meta_from_slice(slot, Class::Ordered, &new[part(new.len())]);
-                has_changed = true;
-            }
+        for (slot, value) in changed_slots(old, new) {
+            ops.save_meta_from_slice(slot, Class::Ordered, value);
+            has_changed = true;
         }
         if !has_changed {
             return None;
@@ -287,6 +283,19 @@ impl<'a> Planner<'a> {
         self.heads.extend_from_slice_copy(new);
         Some(start..self.heads.len())
     }
+}
+
+/// The slots in which the head `new` differs from `old`, with their new values.
+pub(crate) fn changed_slots<'a>(
+    old: &[u8],
+    new: &'a [u8],
+) -> impl Iterator<Item = (u64, &'a [u8])> {
+    let starts = (0..old.len().max(new.len())).step_by(META_LEN_MAX);
+    (HEAD_SLOT..).zip(starts).filter_map(move |(slot, start)| {
+        let part = |len: usize| start.min(len)..(start + META_LEN_MAX).min(len);
+        let value = &new[part(new.len())];
+        (*value != old[part(old.len())]).then_some((slot, value))
+    })
 }
 
 impl RegionPlan {

@@ -16,21 +16,6 @@ use crate::{
 /// The `Ordered` slot in which the raft-rs adapter stores the membership.
 const CONF_STATE_SLOT: u64 = 1;
 
-/// The slot in which hardlog-raft-engine stores the first 4 KiB of a region's head.
-pub const HEAD_SLOT: u64 = u64::from_le_bytes(*b"\0regions");
-/// The flag in the first byte of a head that announces the region's id, of 8 bytes.
-pub const HEAD_HAS_ID: u8 = 2;
-/// The flag that announces the key and the digest of the companion, which follow in 16 bytes.
-pub const HEAD_HAS_COMPANION: u8 = 4;
-
-/// Returns the part of a slot's value that describes the companion of a region.
-pub(crate) fn companion_link(key: u64, value: &[u8]) -> Option<&[u8]> {
-    let flags =
-        value.first().filter(|flags| key == HEAD_SLOT && *flags & HEAD_HAS_COMPANION != 0)?;
-    let start = if flags & HEAD_HAS_ID == 0 { 1 } else { 9 };
-    value.get(start..start + 16)
-}
-
 /// Whether a log is that of a node of hardlog-raft. `ordered` returns the plaintext of the slot with
 /// a key, if it has that class.
 pub(crate) fn is_raft_node<V: AsRef<[u8]>>(ordered: impl Fn(u64) -> Option<V>) -> bool {

@@ -105,7 +105,7 @@ use crate::{
     envelope::MasterKey,
     error::Error,
     fs::{Fs, LockState, reread::Reread},
-    inspect::{Finding, Outcome, ReadFailure, Summary, VerifyReport},
+    inspect::{Finding, GroupSummary, Outcome, ReadFailure, VerifyReport},
     layout::SegmentId,
     options::Options,
 };
@@ -165,7 +165,7 @@ pub struct RepairRequest<'a> {
     group: Option<u64>,
     keys: &'a [MasterKey],
     allows_plaintext: bool,
-    may_cut: fn(&Summary, bool) -> bool,
+    may_cut: fn(&GroupSummary, bool) -> bool,
 }
 
 impl<'a> RepairRequest<'a> {
@@ -184,10 +184,10 @@ impl<'a> RepairRequest<'a> {
     }
 
     /// Lets a request without a replica or a group rebuild each damaged group that `may_cut` accepts.
-    /// It gets the group's log, and whether the rebuild drops entries.
+    /// It gets the group, and whether the rebuild drops entries.
     #[doc(hidden)]
     #[must_use]
-    pub const fn cut_groups(self, may_cut: fn(&Summary, bool) -> bool) -> Self {
+    pub const fn cut_groups(self, may_cut: fn(&GroupSummary, bool) -> bool) -> Self {
         Self { may_cut, ..self }
     }
 

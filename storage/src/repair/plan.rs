@@ -37,7 +37,7 @@ use crate::{
     fs::{Fs, Uncached},
     hard_state::data_loss::DataLoss,
     inspect::{
-        Code, Finding, Inventory, ReadFailure, Severity, Summary, Verified, VerifyOptions,
+        Code, Finding, GroupSummary, Inventory, ReadFailure, Severity, Verified, VerifyOptions,
         VerifyReport, list_files, verify_for_reading,
     },
     layout::{SegmentId, index_name, segment_name},
@@ -181,7 +181,7 @@ fn untrim_selected(store: &mut Assessment, key: Option<u64>, report: &VerifyRepo
 /// The inputs from which a [`Plan`] is made.
 struct Planner<'a> {
     repair_options: RepairOptions<'a>,
-    may_cut: fn(&Summary, bool) -> bool,
+    may_cut: fn(&GroupSummary, bool) -> bool,
     options: &'a Options,
     mode: PlanMode<'a>,
     report: &'a VerifyReport,

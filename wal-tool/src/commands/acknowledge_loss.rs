@@ -32,7 +32,7 @@ use crate::{
         options::{self, GroupSelector},
         source::title,
     },
-    plan::confirm,
+    plan::{IN_BACKUP, confirm},
     report::{advice, hard_state, json, next},
 };
 
@@ -106,8 +106,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 fn check(report: &VerifyReport, args: &Args) -> Result<(), Failure> {
     let because = |why: &str| format!("cannot acknowledge a loss in {}: {why}", args.dir.display());
     if location::backup_dir(&args.dir) != args.dir {
-        let why = "it is part of a backup, which must not change; run wal-tool restore first";
-        return Err(Failure::Refused(because(why)));
+        return Err(Failure::Refused(because(IN_BACKUP)));
     }
     let needs_repair = |it: &Finding| {
         // An application whose state is on disk may trim past its snapshot.

@@ -24,7 +24,7 @@ use std::{
 use hardlog::{
     Error, MasterKey, Options,
     fs::{Dir, DiskFs, Fs},
-    internal,
+    internal::{self, location},
     repair::{self, ApplyOptions, Plan, RepairError, RepairOptions, RepairRequest, Step},
 };
 
@@ -63,6 +63,10 @@ pub(crate) struct Apply {
     pub(crate) accept_loss: Option<RangeInclusive<u64>>,
 }
 
+/// Why no command changes the log of a backup.
+pub(crate) const IN_BACKUP: &str =
+    "it is part of a backup, which must not change; run wal-tool restore first";
+
 /// An invocation of `repair`, `trim` or `truncate`.
 pub(crate) struct PlanCommand<'a> {
     dir: &'a Path,
@@ -94,7 +98,8 @@ impl<'a> PlanCommand<'a> {
     ) -> CommandResult {
         let (dir, request) = (self.dir, repair_options.for_group(self.group).with_keys(keys));
         let request = request.allow_plaintext(self.allows_plaintext);
-        let request = request.cut_groups(|log, drops| !(drops && advice::is_companion(log)));
+        let request =
+            request.cut_groups(|group, drops| !(drops && advice::is_open_companion(group)));
         // Read the device, like `verify`, so that a repair sees the damage that was reported.
         let disk = repair::retry_reads(Arc::new(DiskFs::new(dir)));
         internal::check_keys(&*disk, keys)?;
@@ -107,6 +112,9 @@ impl<'a> PlanCommand<'a> {
             let plan = planned(&*disk, request, out)?;
             show(&plan, self, &*disk, out)?;
             return Ok(plan.outcome.code());
+        }
+        if location::backup_dir(dir) != dir {
+            return Err(Failure::Refused(format!("cannot change {}: {IN_BACKUP}", dir.display())));
         }
         let digest = match &apply_options.plan_digest {
             Some(digest) => digest.clone(),

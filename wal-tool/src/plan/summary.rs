@@ -9,9 +9,9 @@ use std::{
 
 use hardlog::{
     DataLoss,
-    internal::HEAD_SLOT,
     repair::{GroupOutcome, GroupPlan, Plan, Step},
 };
+use hardlog_adapter_core::key_values::HEAD_SLOT;
 
 use super::{SLOTS_WARNING, paragraph};
 use crate::base::{

@@ -180,7 +180,7 @@ fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::
     let step = report.only_copy_step();
     let (text, command) = match step {
         None => return Ok(()),
-        Some(OnlyCopyStep::Rescue | OnlyCopyStep::Acknowledge) if backup != dir => (
+        Some(_) if backup != dir => (
             "restore it, and verify the new directory",
             format!("wal-tool restore {} NEW-DIR", next::shell_quote(&backup)),
         ),
@@ -206,12 +206,11 @@ fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::
         ),
         Some(OnlyCopyStep::Repair(key)) => step_for_damage(report, key, dir),
     };
-    out.paragraph("  ", &format!("If this is the only copy, {text}:"))?;
-    out.line(&format!("    {command}"))?;
     if step == Some(OnlyCopyStep::Acknowledge) && backup == dir && report.may_lack_identity() {
         out.paragraph("  ", IDENTITY_FIRST)?;
     }
-    Ok(())
+    out.paragraph("  ", &format!("If this is the only copy, {text}:"))?;
+    out.line(&format!("    {command}"))
 }
 
 /// Returns the purpose and the command of the step for a damaged only copy. `first` is the first log
@@ -222,25 +221,24 @@ fn step_for_damage(
     dir: &Path,
 ) -> (&'static str, String) {
     let damaged = report.added().filter(|it| first.is_some() && it.condition != Condition::Whole);
-    let (companions, others): (Vec<_>, Vec<_>) = damaged.partition(|it| is_companion(&it.log));
+    let (companions, others): (Vec<_>, Vec<_>) = damaged.partition(|it| is_open_companion(it));
+    let lacks_only_entries = others.iter().all(|group| group.condition == Condition::Lacking);
+    if lacks_only_entries && !companions.is_empty() {
+        let purpose = "this shows whether the node can start, because the damaged key-values may be \
+                       obsolete, and what it loses otherwise";
+        let key = if report.key_id.is_some() { " --key-file KEY-FILE" } else { "" };
+        return (purpose, format!("hardlog-resolve {}{key}", next::shell_quote(dir)));
+    }
     let key = match others[..] {
-        [] if companions.is_empty() => first,
-        [] => {
-            let purpose = "this shows whether the node can start, because the damaged key-values \
-                           may be obsolete. If it cannot, try repair without --group";
-            let key = if report.key_id.is_some() { " --key-file KEY-FILE" } else { "" };
-            return (purpose, format!("hardlog-resolve {}{key}", next::shell_quote(dir)));
-        }
+        [] => first,
         // Without the key, it may be a companion.
         [only] if companions.is_empty() && !(report.unauthenticated && has_regions(dir)) => {
             only.key
         }
         _ => None,
     };
-    let is_lacking = |group: &&GroupSummary| group.condition == Condition::Lacking;
-    let lacks_only_entries =
-        !others.is_empty() && companions.is_empty() && others.iter().all(is_lacking);
     let purpose = if lacks_only_entries
+        && !others.is_empty()
         && has_regions(dir)
         && report.logs_with_loss().next().is_none()
     {
@@ -252,10 +250,11 @@ fn step_for_damage(
     (purpose, next::with_key("repair", dir, GroupSelector { key }))
 }
 
-/// Returns whether `log` holds the key-values of a region of hardlog-raft-engine. Cutting it costs
-/// the region, whereas the adapter skips damaged values that are obsolete. Only it can judge them.
-pub(crate) fn is_companion(log: &Summary) -> bool {
-    log.slot(OWNER_SLOT).is_some_and(|owner| !owner.is_empty())
+/// Returns whether `group` holds the key-values of a region of hardlog-raft-engine, and opens. A cut
+/// would drop all values after a damaged one, whereas the adapter skips only that.
+pub(crate) fn is_open_companion(group: &GroupSummary) -> bool {
+    group.condition != Condition::Corrupt
+        && group.log.slot(OWNER_SLOT).is_some_and(|owner| !owner.is_empty())
 }
 
 /// Prints [`Advice::Repair`] after a repair whose replica could not restore some groups.

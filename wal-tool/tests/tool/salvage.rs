@@ -3,8 +3,10 @@
 use std::{fs, path::Path};
 
 use hardlog::{Batch, Class, DataLoss, EntryId, Groups, Log, Options};
-use hardlog_effort::files::tree;
-use hardlog_raft_engine::{Config, Engine, LogBatch, ReadableSize};
+use hardlog_effort::{files::tree, payloads::Payloads};
+use hardlog_raft_engine::{
+    Config, Engine, LogBatch, MessageExt, ReadableSize, Resolution, ValueCodec,
+};
 
 use crate::{
     code,
@@ -235,6 +237,84 @@ fn no_advice_cuts_the_key_values_of_a_region() {
         let expected = payload(if key == 5 { 500 } else { key.into() });
         assert_eq!(engine.get(7, &[key]), Some(expected.into()));
     }
+}
+
+/// Follows the advice for the only copy `n1` of hardlog-raft-engine, but discards no region.
+fn follow_advice(home: &Path, config: &Config) -> Engine {
+    for _ in 0..4 {
+        let advice = text(&tool(home, "verify n1").stdout);
+        let repair = advice.lines().find_map(|line| line.strip_prefix("    wal-tool repair"));
+        if let Some(arguments) = repair.filter(|_| !advice.contains("can start as it is")) {
+            apply(home, &format!("repair{arguments}"));
+        } else if advice.contains("only copy") && advice.contains("hardlog-resolve") {
+            let accepted = Resolution { accepts_loss: true, ..Resolution::default() };
+            Engine::resolve(config.clone(), config.to_options(), &accepted).expect(&advice);
+        } else {
+            break;
+        }
+    }
+    Engine::open(config.clone()).expect("open the engine")
+}
+
+#[test]
+fn the_advice_keeps_the_keys_and_entries_of_a_region_before_any_damage() {
+    struct Text;
+    impl ValueCodec<(u64, String)> for Text {
+        fn encode_to(entry: &(u64, String), buf: &mut Vec<u8>) -> hardlog_raft_engine::Result<()> {
+            buf.extend(entry.1.as_bytes());
+            Ok(())
+        }
+
+        fn decode(_: &[u8]) -> hardlog_raft_engine::Result<(u64, String)> {
+            unreachable!("the test reads no entry")
+        }
+    }
+    impl MessageExt<Self> for Text {
+        type Entry = (u64, String);
+
+        fn index(entry: &Self::Entry) -> u64 {
+            entry.0
+        }
+    }
+    for (fault, at) in
+        [Fault::ZeroedPage, Fault::FlippedBit].map(|it| [(it, 20), (it, 39)]).concat()
+    {
+        let home = set_up(&[]);
+        let (home, dir) = (home.path(), home.path().join("n1"));
+        let config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
+        let engine = Engine::open(config.clone()).expect("open the engine");
+        let value = |index: u64| Payloads::new(1).incompressible(index, 300).to_vec();
+        for index in 1..=40_u64 {
+            let mut batch = LogBatch::default();
+            let entry = (index, format!("entry {index:02} {}", payload(index)));
+            batch.add_entries_with::<Text, Text>(7, &[entry]).expect("add the entry");
+            batch.put(7, index.to_string().into(), value(index)).expect("add the put");
+            engine.write(&mut batch, false).expect("write the batch");
+        }
+        drop(engine);
+        damage(&dir, &format!("entry {at}"), fault);
+        let engine = follow_advice(home, &config);
+        // A page holds fewer than ten batches.
+        let kept = at - 10;
+        assert!(engine.last_index(7) >= Some(kept), "{fault:?} at {at}");
+        for index in 1..=kept {
+            assert_eq!(engine.get(7, index.to_string().as_bytes()), Some(value(index)));
+        }
+    }
+}
+
+#[test]
+fn a_damaged_backup_is_restored_before_it_is_repaired() {
+    let home = written(None, |log| append(log, 1, 100));
+    let home = home.path();
+    damage(&home.join("n1"), &payload(80), Fault::FlippedBit);
+    assert_eq!(code(&tool(home, "backup n1 saved")), 3);
+    assert!(
+        text(&tool(home, "verify saved").stdout).contains("    wal-tool restore saved NEW-DIR")
+    );
+    let before = tree(&home.join("saved"));
+    apply(home, "repair saved/log");
+    assert!(tree(&home.join("saved")) == before);
 }
 
 /// The adapter resets a new log to index 0, and then appends the first membership.

@@ -18,7 +18,7 @@ try `wal-tool repair` first. No region is changed unless the options cover all d
   --discard 7,8      remove these regions if they are damaged; each must then join its peers as a
                      new member
   --accept-loss      keep the other regions that have lost synced writes or have damaged values;
-                     they may lack entries and keys, and have deleted keys, older values and an
+                     they may lack entries and keys, and have deleted keys, other values and an
                      older vote, so keep only those without peers. A restored directory always
                      needs this option, because it may lack whole regions
   --key-file FILE    the master key of an encrypted log; needs the Cargo feature `encryption`

@@ -40,14 +40,8 @@ impl Engine {
     /// `Corruption` if the resolution does not cover all damage; no region is changed then. `Other`
     /// if there is no log, or it is in use. `Io`.
     pub fn resolve(cfg: Config, options: Options, resolution: &Resolution) -> Result<()> {
-        let fs: Arc<dyn Fs> = Arc::new(DiskFs::new(&cfg.dir));
-        let options = options.create_if_missing(false);
-        let apply = |resolution: &Resolution| {
-            Self::open_on(Arc::clone(&fs), cfg.clone(), options.clone(), resolution)?.close()
-        };
-        apply(resolution)?;
-        // An open only logs a failure to drop damaged values, although the next one then refuses.
-        if resolution.accepts_loss { apply(&Resolution::default()) } else { Ok(()) }
+        let fs = Arc::new(DiskFs::new(&cfg.dir));
+        Self::open_on(fs, cfg, options.create_if_missing(false), resolution)?.close()
     }
 
     /// Opens a log on any file system, without regard to raft-engine's files. For tests.
@@ -119,7 +113,9 @@ impl<F: FileSystem> Engine<F> {
         let purger = Purger::new(fs, &store)?;
         let engine =
             Self { config, store: Some(store), purger, originals: None, file_system: PhantomData };
-        clean::replace_damaged(engine.store());
+        // Unless the damaged values are gone, the next open would need the resolution again.
+        let failure = clean::replace_damaged(engine.store());
+        failure.filter(|_| resolution.accepts_loss).map_or(Ok(()), Err)?;
         engine.store().remove_unused(1);
         Ok(engine)
     }

@@ -252,15 +252,15 @@ fn an_accepted_loss_of_a_current_value_costs_only_that_change() {
     }
 }
 
-/// The values could otherwise commit entries that replaced those of the region.
 #[test]
-fn damaged_values_are_not_accepted_in_a_region_that_has_also_lost_writes() {
+fn a_damaged_value_costs_no_more_in_a_region_whose_entries_were_cut() {
     let (fs, mut expected) = two_versions();
     expected.write(&open(&fs).unwrap(), &[(1, append(1..5, 100))]);
     truncate(&fs, 1, 2);
-    accept_loss(&fs.kill_image()).unwrap();
+    expected.0.get_mut(&1).unwrap().entries.truncate(2);
     corrupt_value(&fs, 202, 400);
-    assert!(accept_loss(&fs).unwrap_err().to_string().ends_with("--discard 1`"));
+    assert!(open(&fs).unwrap_err().to_string().contains("cannot be read in 1 of its records"));
+    check_accepted(&fs, &expected, "cut entries");
 }
 
 #[test]
@@ -319,11 +319,13 @@ fn truncate(fs: &SimFs, key: u64, last: u64) {
 }
 
 #[test]
-fn a_truncated_companion_is_noticed_and_a_truncated_region_needs_consent() {
+fn a_truncated_companion_or_region_needs_consent() {
     let accepted = Resolution { accepts_loss: true, ..Resolution::default() };
     let (fs, _) = two_versions();
     truncate(&fs, companions(&fs)[0].0, 2);
-    assert!(matches!(open_with(&fs, model::options(), &accepted), Err(Error::Corruption(_))));
+    assert!(open(&fs).unwrap_err().to_string().contains("keys may be missing"));
+    drop(open_with(&fs, model::options(), &accepted).unwrap());
+    assert_eq!(open(&fs).unwrap().get(1, b"a"), Some(vec![201; 400]));
     let (fs, _) = two_versions();
     truncate(&fs, 2, 20);
     assert!(open(&fs).unwrap_err().to_string().contains("--accept-loss"));

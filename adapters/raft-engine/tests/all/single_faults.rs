@@ -3,13 +3,17 @@
 //! The application keeps its Raft state in a key, and installs a snapshot by cleaning the region.
 //! `damage` checks the values after a fault in more detail.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc::channel};
 
 use hardlog::{
     EntryId, Index,
-    fs::{Dir, sim::SimFs},
+    fs::{
+        Dir,
+        sim::{Model as Disk, Rng, SimFs},
+    },
     repair::{ApplyOptions, RepairOptions},
 };
+use hardlog_effort::budget;
 use hardlog_raft_engine::{Engine, Error, Resolution};
 
 use crate::{
@@ -36,18 +40,8 @@ fn put_last_index(index: Index) -> Op {
     Op::Put(LAST_INDEX_KEY.into(), index.to_le_bytes().into())
 }
 
-/// Opens the engine. If that names only the other region or its companion as damaged, gives those
-/// up as advised, because no replica has their values.
-fn open_or_discard(disk: &SimFs, accepts_loss: bool) -> Result<Engine, Error> {
-    let opened = open(disk, &Resolution { accepts_loss, discard: Vec::new() });
-    let Err(Error::Corruption(why)) = &opened else { return opened };
-    let Some((_, advice)) = why.split_once("--discard") else { return opened };
-    let discard: Vec<u64> =
-        advice.split(|it: char| !it.is_ascii_digit()).filter_map(|it| it.parse().ok()).collect();
-    if discard.contains(&REGION) {
-        return opened;
-    }
-    open(disk, &Resolution { accepts_loss, discard })
+fn accepted() -> Resolution {
+    Resolution { accepts_loss: true, discard: Vec::new() }
 }
 
 impl Client for Engine {
@@ -86,7 +80,7 @@ impl Client for Engine {
     }
 
     fn start(disk: &SimFs) -> Result<(), String> {
-        let engine = open_or_discard(disk, false).map_err(|e| e.to_string())?;
+        let engine = open(disk, &Resolution::default()).map_err(|e| e.to_string())?;
         let entries = model::entries(&engine, REGION).map_err(|e| e.to_string())?;
         let recorded = engine.get(REGION, LAST_INDEX_KEY);
         match entries.last() {
@@ -99,7 +93,7 @@ impl Client for Engine {
 
     /// An accepted loss may leave the key out of date, so the application corrects it.
     fn accept_loss(disk: &SimFs) {
-        let engine = open_or_discard(disk, true).unwrap();
+        let engine = open(disk, &accepted()).unwrap();
         write(&engine, engine.last_index(REGION).map(put_last_index));
         Client::close(engine);
     }
@@ -110,39 +104,94 @@ fn after_any_single_fault_the_advice_keeps_or_names_every_entry() {
     matrix::run::<Engine>();
 }
 
-/// The lost batch replaces entries, and the last one commits the replacements in a key.
+type Writes = Vec<(u64, Op)>;
+
+fn entries(leader: &str, from: Index) -> Vec<model::Entry> {
+    (from..=20).map(|index| (index, leader.into())).collect()
+}
+
+/// Repairs a region that has lost a batch which replaces its entries. That batch also has `lost`,
+/// and each of `later` is a further one. Returns the region as it was before the lost batch.
+fn repaired(earlier: Writes, lost: Writes, later: Writes) -> (SimFs, model::Model) {
+    let (disk, engine) = model::create(1);
+    write(&engine, [Op::Append(entries("old leader", 1)), put("state", 5, 9)]);
+    earlier.into_iter().for_each(|op| _ = model::write(&engine, &[op], true).unwrap());
+    let before = model::Model::read(&engine);
+    let replacing = [vec![(REGION, Op::Append(entries("new leader", 10)))], lost].concat();
+    model::write(&engine, &replacing, true).unwrap();
+    write(&engine, [put("state", 20, 9)]);
+    later.into_iter().for_each(|op| _ = model::write(&engine, &[op], true).unwrap());
+    Client::close(engine);
+    let name = disk.names(Dir::Root).into_iter().rfind(|it| it.ends_with(".wal")).unwrap();
+    let bytes = disk.read_file(Dir::Root, &name).unwrap();
+    let at = bytes.windows(10).position(|it| it == b"new leader").unwrap() as u64;
+    disk.zero(Dir::Root, &name, at - 150..at);
+
+    let request = RepairOptions::default().for_group(None).cut_groups(|_, _| true);
+    let loss = *request.plan(&disk).unwrap().to_accept().unwrap();
+    let accept = Some(loss.first..=loss.last.unwrap_or(Index::MAX));
+    let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
+    request.apply(&(Arc::new(disk.clone()) as _), &how).unwrap();
+    (disk, before)
+}
+
+/// Accepts the loss, and returns the regions. A power cut at any call must lead to the same ones.
+fn accept(disk: &SimFs) -> model::Model {
+    let (sender, killed) = channel();
+    disk.on_step(move |fs, _| drop(sender.send(fs.kill_image())));
+    drop(open(disk, &accepted()).unwrap());
+    disk.clear_hook();
+    let found = model::Model::read(&open(disk, &Resolution::default()).unwrap());
+    let rng = &mut Rng::new(1);
+    for image in killed.try_iter().flat_map(|it| it.crash_images(Disk::Strict, budget(1, 4), rng)) {
+        assert!(model::Model::read(&open(&image.fs, &accepted()).unwrap()) == found);
+    }
+    found
+}
+
+fn refusal(disk: &SimFs) -> String {
+    open(&disk.kill_image(), &Resolution::default()).unwrap_err().to_string()
+}
+
+fn long(key: &str, version: u8) -> (u64, Op) {
+    (REGION, put(key, version, 1500))
+}
+
 #[test]
 fn a_region_returns_to_its_entries_and_keys_before_a_lost_batch() {
-    for changes_companion in [false, true] {
-        let (disk, engine) = model::create(1);
-        let entries = |leader: &str, from| (from..=20).map(|it| (it, leader.into())).collect();
-        let state = |value: &str| Op::Put(b"state".into(), value.into());
-        write(&engine, [Op::Append(entries("old leader", 1)), put("long", 1, 1500)]);
-        write(&engine, [state("commit 5")]);
-        write(&engine, [Op::Append(entries("new leader", 10))]);
-        write(&engine, [state("commit 20")]);
-        if changes_companion {
-            write(&engine, [put("long", 2, 1500)]);
-        }
-        let mut expected = model::Model::read(&engine).0.remove(&REGION).unwrap();
-        Client::close(engine);
-        let name = disk.names(Dir::Root).into_iter().rfind(|it| it.ends_with(".wal")).unwrap();
-        let bytes = disk.read_file(Dir::Root, &name).unwrap();
-        let at = bytes.windows(10).position(|it| it == b"new leader").unwrap() as u64;
-        disk.zero(Dir::Root, &name, at - 150..at);
-
-        let request = RepairOptions::default().for_group(Some(REGION));
-        let loss = *request.plan(&disk).unwrap().to_accept().unwrap();
-        let accept = Some(loss.first..=loss.last.unwrap_or(Index::MAX));
-        let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
-        request.apply(&(Arc::new(disk.clone()) as _), &how).unwrap();
-        // The companion cannot go back, so such a region keeps its keys instead of its entries.
-        expected.entries.clear();
-        if !changes_companion {
-            expected.entries = entries("old leader", 1);
-            expected.values.insert(b"state".into(), b"commit 5".into());
-        }
-        let engine = open_or_discard(&disk, true).unwrap();
-        assert_eq!(model::Model::read(&engine).0[&REGION], expected);
+    let some = || vec![long("a", 1), long("b", 1)];
+    for (earlier, lost, later) in [
+        (some(), vec![], vec![]),
+        (some(), vec![], vec![long("b", 2), long("c", 2)]),
+        (some(), vec![long("b", 2)], vec![long("c", 2)]),
+        (vec![], vec![], some()),
+        (vec![], some(), vec![]),
+    ] {
+        let what = format!("{} {} {}", earlier.len(), lost.len(), later.len());
+        let (disk, before) = repaired(earlier, lost, later);
+        assert!(refusal(&disk).contains("it has lost synced writes;"), "{what}");
+        assert!(accept(&disk) == before, "{what}");
     }
+}
+
+/// One of the later values could commit the replacements.
+#[test]
+fn a_region_whose_values_cannot_return_keeps_no_entry_that_may_have_been_replaced() {
+    let later = (2..6).map(|version| long("a", version)).collect();
+    let (disk, _) = repaired(vec![long("a", 1), long("b", 1)], vec![], later);
+    assert!(refusal(&disk).contains("cannot keep its entries from 1 on"));
+    let region = accept(&disk).0.remove(&REGION).unwrap();
+    assert_eq!(region.entries, []);
+    assert_eq!((region.values[&b"a"[..]][0], region.values[&b"b"[..]][0]), (5, 1));
+}
+
+#[test]
+fn a_region_whose_companion_is_gone_takes_no_other_one() {
+    let later = vec![(REGION, Op::Delete("a".into())), (REGION, put("b", 2, 250))];
+    let other = (OTHER_REGION, put("a", 9, 1500));
+    let (disk, _) = repaired(vec![long("a", 1)], vec![], [later, vec![other]].concat());
+    assert!(refusal(&disk).contains("--accept-loss`"));
+    let found = accept(&disk);
+    assert_eq!(found.0[&OTHER_REGION].values[&b"a"[..]][0], 9);
+    assert!(found.0[&REGION].values.get(&b"a"[..]).is_none_or(|value| value[0] == 1));
 }

@@ -55,7 +55,7 @@ impl Planner<'_> {
     fn may_rebuild(&self, number: GroupNumber, drops_entries: bool) -> bool {
         let at = self.report.groups.partition_point(|group| group.number < number);
         self.repair_options.replica.is_some()
-            || (self.may_cut)(&self.report.groups[at].log, drops_entries)
+            || (self.may_cut)(&self.report.groups[at], drops_entries)
     }
 
     /// Plans groups with one pass that compares their entries, and one that measures them.

@@ -8,7 +8,7 @@ use super::LogPlanner;
 use crate::{
     assess::AssessedLog,
     batch::{Class, slots::Slots},
-    clients::{companion_link, losses::RECOVERY_SLOT},
+    clients::losses::RECOVERY_SLOT,
     repair::Step,
 };
 
@@ -42,12 +42,7 @@ impl LogPlanner<'_> {
                 continue;
             }
             let before = earlier.get(&key);
-            let old = before.map(|it| it.decode(codec, log_id, key)).transpose().ok()?;
-            let new = slot.decode(codec, log_id, key).ok()?;
-            // The companion has only its current values, and the region would not open without them.
-            if companion_link(key, &old.unwrap_or_default()) != companion_link(key, &new) {
-                return None;
-            }
+            before.map(|it| it.decode(codec, log_id, key)).transpose().ok()?;
             before.into_iter().for_each(|slot| slots.insert(key, slot.clone()));
         }
         Some(slots)

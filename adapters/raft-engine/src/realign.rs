@@ -1,0 +1,52 @@
+//! Makes a region and its companion agree again, once an operator has accepted lost writes.
+//!
+//! A repair returns a region that has lost a batch to its entries and its head of that time. It does
+//! not know where the companion ended then, but the head's digest shows that.
+//!
+//! INVARIANT: a region never keeps entries that the lost batch may have replaced beside values that
+//! were written after that batch, because one of those could commit the replacements.
+
+use hardlog::{Batch, Class, Groups, Index, LogReader};
+use hardlog_adapter_core::key_values::{CompanionLink, Header, join_head};
+
+use crate::plan::changed_slots;
+
+/// One change to the group with this key.
+pub(crate) enum Step {
+    /// Drops the entries from this index on.
+    Truncate(u64, Index),
+    /// Stores another reference to the companion in a region's head.
+    Link(u64, Option<CompanionLink>),
+    Remove(u64),
+}
+
+/// The first of the entries that a repair has kept although a lost batch may have replaced them.
+/// Such a log has nothing from after that batch.
+pub(crate) fn first_suspect(log: &LogReader) -> Option<Index> {
+    log.maybe_lost().filter(|index| *index < log.next_log_index())
+}
+
+/// Writes `steps` in order. After a crash, the losses are still recorded, and give the remaining ones.
+pub(crate) fn apply(groups: &Groups, steps: Vec<Step>) -> hardlog::Result<()> {
+    for step in steps {
+        // DURABILITY: no sync. The acknowledgement of the losses follows in the same log.
+        match step {
+            Step::Truncate(key, from) => _ = groups.get(key)?.trim_tail(from)?,
+            Step::Remove(key) => groups.remove(key)?,
+            Step::Link(key, companion) => {
+                let mut log = groups.get(key)?;
+                let old = join_head(|slot| log.meta(slot));
+                let (header, records) = Header::split(&old).expect("the open has decoded the head");
+                let mut new = Vec::new();
+                Header { companion, ..header }.encode(&mut new);
+                records.for_each(|record| record.encode(&mut new));
+                let mut batch = Batch::new();
+                for (slot, value) in changed_slots(&old, &new) {
+                    batch.save_meta_from_slice(slot, Class::Ordered, value);
+                }
+                log.write(&batch)?;
+            }
+        }
+    }
+    Ok(())
+}
