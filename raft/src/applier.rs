@@ -35,7 +35,7 @@ use crate::{
     metrics,
     payload::Payload,
     resume::Resume,
-    space_watch::SpaceWatch,
+    space_watch::{self, SpaceWatch},
     state_machine::{APPLY_BATCH_COMMANDS, Command, FrozenSnapshot, StateMachine},
     status::StatusCell,
     tasks::Report,
@@ -315,12 +315,14 @@ impl<S: StateMachine> Applier<S> {
             self.start_snapshot(last, Requester::Node);
         } else if !self.resume.is_past(last.index)
             && !self.snapshot_trigger.busy.load(Ordering::Acquire)
-            && let Some(due) = self.space_watch.check(since)
         {
-            if due.is_short {
+            let remedy = self.space_watch.check(since);
+            if remedy.stops_retaining {
                 self.inbox.report(Report::SpaceIsShort(last.index));
             }
-            self.start_snapshot(last, Requester::Node);
+            if remedy.takes_snapshot {
+                self.start_snapshot(last, Requester::Node);
+            }
         }
     }
 
@@ -401,6 +403,7 @@ impl SnapshotJob {
         {
             tracing::warn!(%error, "failed to delete older snapshots; take a snapshot again");
         }
+        space_watch::reserve(store, 0);
         Some(Report::SnapshotTaken(mark))
     }
 

@@ -25,7 +25,7 @@ use crate::{
     inbox::Inbox,
     incoming_snapshot::IncomingSnapshot,
     message::{NodeId, SnapshotChunk},
-    outgoing_snapshots,
+    outgoing_snapshots, space_watch,
     tasks::{Report, TransferTask},
 };
 
@@ -186,6 +186,8 @@ impl SnapshotTransferWorker {
         let Some(receiver) = self.receiving.store(from, chunk, begin)? else { return Ok(None) };
         // DURABILITY: the file is synced and renamed before the log records its mark.
         let mark = receiver.commit()?;
+        // The entries after it can arrive faster than the apply thread restores it.
+        space_watch::reserve(&self.store, 0);
         self.complete = Some((chunk.offer.clone(), mark));
         Ok(Some(mark))
     }

@@ -58,7 +58,7 @@ impl TransferTask {
 pub(crate) enum Report {
     /// A snapshot of this node's own state is complete on disk.
     SnapshotTaken(SnapshotMark),
-    /// A snapshot at this index is being taken, and the disk has little room beside it.
+    /// The disk has little room beside the next snapshot, and this index has been applied.
     SpaceIsShort(Index),
     /// A snapshot chunk was read and can be sent.
     ChunkRead { to: NodeId, chunk: SnapshotChunk },
@@ -106,7 +106,8 @@ impl Report {
             | (Self::RejectedByPeer { by: new }, Self::RejectedByPeer { by: old })
             | (Self::Displaced { by: new }, Self::Displaced { by: old })
             | (Self::OtherFounders { peer: new }, Self::OtherFounders { peer: old }) => new == old,
-            (Self::FounderWithoutMembers, Self::FounderWithoutMembers) => true,
+            (Self::FounderWithoutMembers, Self::FounderWithoutMembers)
+            | (Self::SpaceIsShort(_), Self::SpaceIsShort(_)) => true,
             (Self::IdentityLearned(new), Self::IdentityLearned(old)) => new >= old,
             _ => false,
         }

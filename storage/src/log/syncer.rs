@@ -61,16 +61,6 @@ impl Syncer {
         self.wal.health.check_poison()
     }
 
-    /// For `hardlog-raft`: the free bytes of the log's file system. 0 may mean that it cannot tell.
-    ///
-    /// # Errors
-    /// `Io`.
-    #[doc(hidden)]
-    pub fn free_space(&self) -> Result<u64> {
-        let fs = &self.wal.fs;
-        fs.free_space().map_err(|e| Error::io("free space of", fs.root(), e))
-    }
-
     /// For adapters: like `Log::try_reserve`, but waits for the disk as a write does.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ use std::{
 
 use super::{
     scrubs::ScrubRecords,
-    space::{Claim, Owner},
+    space::{Claim, Owner, Reserve},
 };
 use crate::{
     batch::{PAGE, groups::GroupNumber},
@@ -48,6 +48,7 @@ pub(super) struct SnapshotFiles {
     is_owner: bool,
     /// The open log, once it has started.
     pub(super) owner: OnceLock<Weak<dyn Owner>>,
+    pub(super) reserve: Arc<Mutex<Reserve>>,
     cached: Mutex<Option<Listing>>,
     /// The number to use in the name of the next unfinished file.
     next_part: AtomicU64,
@@ -61,9 +62,16 @@ impl SnapshotFiles {
             scrubs: Default::default(),
             is_owner,
             owner: OnceLock::new(),
+            reserve: Default::default(),
             cached: Default::default(),
             next_part: Default::default(),
         }
+    }
+
+    pub(super) fn claim(&self, group: GroupNumber, is_snapshot: bool) -> Claim {
+        let (permit, owner) = (self.permit.clone(), self.owner.get().cloned());
+        let reserve = is_snapshot.then(|| Arc::clone(&self.reserve));
+        Claim { group, permit, owner, reserve, ..Claim::default() }
     }
 
     /// Returns the path of a file, for error messages.
@@ -130,7 +138,7 @@ impl SnapshotFiles {
             let name = unfinished_name(&snapshot.file_name(), number);
             debug_assert_eq!(SnapshotName::parse(&name), None, "{name} would pass for complete");
             tries += 1;
-            match claim.run(PAGE, || self.fs.create(Dir::Snapshots, &name), || {}) {
+            match claim.run(PAGE, || self.fs.create(Dir::Snapshots, &name), || None) {
                 Ok(file) => return Ok((file, name)),
                 // The name belongs to a leftover file or another store's writer. Try the next one.
                 Err(e) if e.kind() == ErrorKind::AlreadyExists && tries < NAME_TRIES => {}
@@ -152,7 +160,7 @@ impl SnapshotFiles {
         debug_assert_eq!(SnapshotName::parse(unfinished), None, "{unfinished} is already final");
         let rename = || self.fs.rename((Dir::Snapshots, unfinished), (Dir::Snapshots, &name));
         // After an error the file may have either name, so the next call lists the directory.
-        claim.run(PAGE, rename, || {}).inspect_err(|_| self.invalidate())?;
+        claim.run(PAGE, rename, || None).inspect_err(|_| self.invalidate())?;
         self.scrubs.forget(to);
         if let Some(listing) = &mut *self.cached() {
             listing.insert(to, len);

@@ -12,7 +12,7 @@ use super::{
     Base, LogStart, SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotReceiver, SnapshotWriter,
     files::{Listing, SnapshotFiles},
     format,
-    space::Owner,
+    space::{Owner, Reserve},
 };
 use crate::{
     batch::groups::GroupNumber,
@@ -23,6 +23,7 @@ use crate::{
     fs::{
         Dir, DirEntry, Fs, Kind,
         disk::is_unreadable,
+        lock_unpoisoned,
         reread::{FAILURES_MAX, RETRY_PAUSE},
     },
     group::retention::ObsoleteSnapshots,
@@ -315,6 +316,35 @@ impl SnapshotStore {
     pub fn remove_superseded(&self, index_min: Index) -> Result<()> {
         let owner = self.files.owner.get().and_then(Weak::upgrade);
         owner.map_or(Ok(()), |owner| owner.remove_superseded(self.group, index_min, &mut || ()))
+    }
+
+    /// For `hardlog-raft`: keeps `len` bytes from the log, so that the next snapshot has `total_len`
+    /// with the space of the older ones. Waits for the disk, as a snapshot does.
+    ///
+    /// # Errors
+    /// `Full` or `Io`. The earlier reserve then stays.
+    #[doc(hidden)]
+    pub fn reserve(&self, len: u64, total_len: u64) -> Result<()> {
+        let mut claim = self.files.claim(self.group, false);
+        let mut file = lock_unpoisoned(&self.files.reserve).file.clone().filter(|_| len > 0);
+        if file.is_none() && len > 0 {
+            let (created, name) = self.files.create(self.name(EntryId::new(0, 0)), &mut claim)?;
+            file = self.files.unlink(&name).map(|()| Some(created))?;
+        }
+        if let Some(file) = file.as_deref() {
+            let resize = || file.allocate(len).and_then(|()| file.truncate(len));
+            let resized = claim.run(len, resize, || Some((file, len)));
+            resized.map_err(|e| Error::io("reserve space in", self.files.path(""), e))?;
+        }
+        *lock_unpoisoned(&self.files.reserve) = Reserve { file, total_len };
+        Ok(())
+    }
+
+    /// For `hardlog-raft`: the free bytes of the snapshots' file system, or 0 if that is unknown.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn free_space(&self) -> u64 {
+        self.files.fs.free_space_in(Dir::Snapshots).unwrap_or(0)
     }
 
     /// The file length of the newest snapshot, or 0 if there is none or that is unknown.

@@ -53,7 +53,7 @@ pub struct SnapshotWriter {
     file: Arc<dyn File>,
     unfinished: String,
     claim: Claim,
-    /// A write has failed for lack of space, and was repeated.
+    /// A call has failed for lack of space, and was repeated.
     has_repeated: bool,
     codec: Codec,
     header: SnapshotHeader,
@@ -91,11 +91,7 @@ impl SnapshotWriter {
         let (header, meta) = Self::header_and_meta(&store, &codec, id, meta)?;
         let (raw, header_crc) = header.encode();
         let front = [&raw[..], &meta].concat();
-        let mut claim = Claim::new(
-            store.name(id).group,
-            store.permit().clone(),
-            store.files.owner.get().cloned(),
-        );
+        let mut claim = store.files.claim(store.group, true);
         let (file, unfinished) = store.files.create(store.name(id), &mut claim)?;
         let chunk_size = store.chunk_size as usize;
         let mut writer = Self {
@@ -165,10 +161,14 @@ impl SnapshotWriter {
         let chunk_count = len.div_ceil(u64::from(self.header.chunk_size) - margins);
         let stored_len = len.saturating_add(chunk_count.saturating_mul(margins));
         let len = FileLayout::new(&self.header, stored_len).map_or(len, |layout| layout.file_len);
-        let allocate = || self.file.allocate(len);
-        // If this fails, so does the next attempt, which reports the error.
-        let keep = || drop(self.store.permit().run(allocate));
-        let allocated = self.claim.run(len, allocate, keep);
+        let allocated = self.claim.run(
+            len,
+            || self.file.allocate(len),
+            || {
+                self.has_repeated = true;
+                Some((&*self.file, len))
+            },
+        );
         allocated.map_err(|e| Error::io("receive a snapshot into", self.path(), e))
     }
 
@@ -347,15 +347,12 @@ impl SnapshotWriter {
             let write = || write_full(&**file, piece, offset);
             claim.run(piece.len() as u64, write, || {
                 *has_repeated = true;
-                let len = store.newest_len();
-                // Appends would take what has been freed, so the file gets its likely length. If that
-                // fails, the snapshot may still be shorter than the last one.
-                let _ = store.permit().run(|| file.allocate(len));
+                Some((&**file, store.newest_len()))
             })
         });
         if done.as_ref().is_err_and(is_full) {
-            // The file has the log's spare space now. If this fails, dropping the writer frees it.
-            let _ = store.files.permit.run(|| file.truncate(0));
+            // The file has the log's spare space now.
+            claim.give_back(file);
         }
         match &done {
             Ok(()) => self.offset = end,
@@ -405,6 +402,10 @@ impl Drop for SnapshotWriter {
             // DURABILITY: no directory sync. If the unlink fails or a power loss undoes it, the
             // next open of the log deletes the file.
             let _ = self.store.files.unlink(&self.unfinished);
+            // A rename that has failed may still have given the file its final name.
+            if self.claim.taken_len > 0 && self.file.is_deleted().unwrap_or(false) {
+                self.claim.give_back(&self.file);
+            }
         }
     }
 }

@@ -26,7 +26,10 @@ impl Owner for Reclamation {
             Effort::Obsolete | Effort::Pass => self.reclaim_for_snapshot(effort, len),
             // If an append took this space, no later snapshot might fit, and so no trim follow.
             Effort::OlderSnapshots => {
-                self.remove_superseded(group, 0, &mut || writer = Some(core.slow_writer()))
+                let removed =
+                    self.remove_superseded(group, 0, &mut || writer = Some(core.slow_writer()));
+                writer.get_or_insert_with(|| core.slow_writer());
+                removed
             }
         };
         keep();
