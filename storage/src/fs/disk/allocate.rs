@@ -4,94 +4,37 @@
 //! counts on for a full disk.
 //!
 //! ext4 keeps the blocks of a failed allocation until the file is truncated, so each attempt
-//! briefly fills the disk for all other files. [`Allocator`] therefore skips an attempt that exceeds
-//! all free blocks, and does not repeat a failed one at once.
+//! briefly fills the disk for all other files. An attempt that exceeds all free blocks is therefore
+//! skipped. Any other is made, because only the kernel knows the quotas and who may use reserved blocks.
 
 use std::{
     fs, io,
     ops::Range,
     os::unix::fs::{FileExt, MetadataExt},
-    sync::Mutex,
-    time::{Duration, Instant},
 };
 
 use rustix::io::Errno;
 
 use super::{retry_on_eintr, system};
-use crate::fs::{is_full, is_known_to_lack, lock_unpoisoned};
+use crate::fs::is_known_to_lack;
 
 /// The length of one write of zeros.
 const FILL_LEN: usize = 64 << 10;
 
-/// How long an allocation is not repeated after it has exhausted a limit that the free space does
-/// not show, such as a quota.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// Allocates the files of one log.
-#[derive(Debug, Default)]
-pub(super) struct Allocator {
-    last_failure: Mutex<Option<PartialAllocation>>,
-}
-
-/// An allocation that failed after it had taken blocks.
-#[derive(Clone, Copy, Debug)]
-struct PartialAllocation {
-    at: Instant,
-    errno: Errno,
-    requested: u64,
-    /// The free space that was reported before it.
-    free: u64,
-    /// The bytes that it got.
-    taken: u64,
-}
-
-impl PartialAllocation {
-    /// Whether an allocation would fail in the same way, now that `free` bytes are reported.
-    fn predicts(&self, requested: u64, free: u64) -> bool {
-        let is_short = free.max(self.taken + free.saturating_sub(self.free)) < requested;
-        // Under a quota, other users' files can hide that this user has freed space, so any change
-        // counts. Root can allocate while no space is reported, which hides how much it has freed.
-        requested >= self.requested && self.free > 0 && (free == self.free || is_short)
-    }
-}
-
-impl Allocator {
-    /// See [`File::allocate`](crate::fs::File::allocate).
-    pub(super) fn allocate(&self, file: &fs::File, len: u64) -> io::Result<()> {
-        allocate(file, len, |before| {
-            let allocated = allocated_len(file)?;
-            if allocated.min(before) >= len {
-                return Ok(());
-            }
-            // XFS needs free space for the whole range, even for the blocks that the file has.
-            let start = if allocated < before { 0 } else { before };
-            let requested = len.saturating_sub(allocated);
-            // This is only a forecast. The reservation reports the real error.
-            let free = system::free_space(file).unwrap_or(0);
-            self.check_room(file, requested, free)?;
-            system::reserve(file, start..len).inspect_err(|error| {
-                // btrfs reports the space of deleted files as free only after another attempt.
-                if let Some(errno) = Errno::from_io_error(error).filter(|_| is_full(error))
-                    && system::copy_on_write_name(file).is_none()
-                    && let Ok(taken @ 1..) =
-                        allocated_len(file).map(|it| it.saturating_sub(allocated))
-                {
-                    let failure =
-                        PartialAllocation { at: Instant::now(), errno, requested, free, taken };
-                    *lock_unpoisoned(&self.last_failure) = Some(failure);
-                }
-            })
-        })
-    }
-
-    fn check_room(&self, file: &fs::File, requested: u64, free: u64) -> Result<(), Errno> {
-        if system::free_space_max(file).is_some_and(|max| is_known_to_lack(max, requested)) {
-            return Err(Errno::NOSPC);
+/// See [`File::allocate`](crate::fs::File::allocate).
+pub(super) fn allocate_missing(file: &fs::File, len: u64) -> io::Result<()> {
+    allocate(file, len, |before| {
+        let allocated = allocated_len(file)?;
+        if allocated.min(before) >= len {
+            return Ok(());
         }
-        let recent = lock_unpoisoned(&self.last_failure).filter(|it| it.at.elapsed() < RETRY_PAUSE);
-        let repeated = recent.filter(|last| last.predicts(requested, free));
-        repeated.map_or(Ok(()), |last| Err(last.errno))
-    }
+        let requested = len.saturating_sub(allocated);
+        if system::free_space_max(file).is_some_and(|max| is_known_to_lack(max, requested)) {
+            return Err(Errno::NOSPC.into());
+        }
+        // XFS needs free space for the whole range, even for the blocks that the file has.
+        system::reserve(file, if allocated < before { 0 } else { before }..len)
+    })
 }
 
 /// Returns the disk space that a file occupies.
@@ -149,24 +92,4 @@ fn extend_with_zeros(file: &fs::File, range: Range<u64>) -> io::Result<()> {
         let left = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
         file.write_all_at(&zeros[..left.min(FILL_LEN)], offset)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failed_allocation_is_repeated_once_it_may_fit() {
-        let (at, errno) = (Instant::now(), Errno::NOSPC);
-        let failure = PartialAllocation { at, errno, requested: 100, free: 60, taken: 60 };
-        assert!(failure.predicts(100, 60) && failure.predicts(100, 99));
-        assert!(!failure.predicts(100, 100) && !failure.predicts(99, 60));
-        // Root gets more than is reported.
-        let of_root = PartialAllocation { free: 10, ..failure };
-        assert!(of_root.predicts(100, 49) && !of_root.predicts(100, 50));
-        assert!(!PartialAllocation { free: 0, ..failure }.predicts(100, 1));
-        // A quota allows less.
-        let in_quota = PartialAllocation { free: 900, ..failure };
-        assert!(in_quota.predicts(100, 900) && !in_quota.predicts(100, 899));
-    }
 }

@@ -39,7 +39,7 @@ use rustix::{
 };
 
 use super::{
-    allocate::{Allocator, allocated_len},
+    allocate::{allocate_missing, allocated_len},
     block_of,
     descriptor::open_at,
     direct::{DirectReads, read_unaligned},
@@ -56,13 +56,12 @@ pub(super) const OPEN_MAX: usize = 32;
 #[derive(Debug)]
 pub(super) struct Disk {
     pub(super) dirs: Dirs,
-    allocator: Allocator,
     open: Mutex<VecDeque<Weak<Handle>>>,
 }
 
 impl Disk {
     pub(super) fn new(dirs: Dirs) -> Self {
-        Self { dirs, allocator: Allocator::default(), open: Mutex::default() }
+        Self { dirs, open: Mutex::default() }
     }
 
     /// Closes the cached files that have not been used since the previous call.
@@ -319,8 +318,7 @@ impl File for DiskFile {
         if self.handle.access == Access::Read {
             return Err(Errno::BADF.into()); // macOS may skip the call that would fail
         }
-        let file = self.open_for_write()?;
-        self.disk.allocator.allocate(&file, len)
+        allocate_missing(&*self.open_for_write()?, len)
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
