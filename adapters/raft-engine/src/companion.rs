@@ -219,18 +219,21 @@ impl Companion {
         Ok(is_valid.then_some(Loaded { companion, map, is_current, skipped_count }))
     }
 
-    /// Where the log ended when the region had this `link` and `head`, if that was before its last
-    /// entry, and no value of that time has been trimmed since.
-    pub(crate) fn earlier_end(&self, link: CompanionLink, head: &[Record<'_>]) -> Option<u64> {
+    /// Where the log ended when the region had this `link` and `head`. `None` if a value of that time
+    /// has been trimmed since, or if different values have that digest.
+    pub(crate) fn end_at(&self, link: CompanionLink, head: &[Record<'_>]) -> Option<u64> {
         let mut replay = Replay { first: self.first, ..Replay::default() };
         let entries = self.log.entries(self.first..self.log.next_log_index(), u64::MAX);
-        let ends = entries.map_while(hardlog::Result::ok).filter_map(|entry| {
-            let is_same = visible_digest(replay.totals, &replay.map, head) == link.digest;
-            let end = (is_same && !replay.map.is_empty()).then(|| replay.end());
+        let mut matches = entries.map_while(hardlog::Result::ok).filter_map(|entry| {
             replay.append(entry.detach().payload);
-            end
+            let is_same = visible_digest(replay.totals, &replay.map, head) == link.digest;
+            (is_same && !replay.map.is_empty()).then(|| (replay.end(), replay.map.clone()))
         });
-        ends.last()
+        let first = matches.next()?;
+        let last = matches.last().unwrap_or_else(|| first.clone());
+        let [earlier, later] = [&first.1, &last.1]
+            .map(|map| map.values().filter(|put| !put.is_in(head)).map(|put| &put.encoded));
+        earlier.eq(later).then_some(last.0)
     }
 
     /// Describes the entries that `replay` has skipped.

@@ -6,7 +6,7 @@
 //! fails only its own read.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     fmt::Write,
     sync::Arc,
 };
@@ -24,6 +24,8 @@ use crate::{
 
 /// An error describes at most this many regions, and only names the others.
 const DESCRIBED_MAX: usize = 2;
+const FOREIGN: &str =
+    "its group was not written by this release of hardlog-raft-engine, or has lost its first write";
 /// The condition under which a node may continue without some of its regions.
 const REJOIN: &str = "if each removed or missing replica will join its peers as a new member";
 
@@ -47,18 +49,20 @@ enum Cause {
     #[error("it has lost synced writes")]
     LostWrites,
     #[error(
-        "the changes of its keys cannot be read in {0} of its records, so as many keys may be \
-         missing, have an older value, or return after their deletion"
+        "the changes of its keys cannot be read in {count} of its records, so as many keys may be \
+         missing, have an older value, or return after their deletion{}",
+        if *.has_loss { ", and it has also lost synced writes" } else { "" }
     )]
-    LostValues(usize),
+    LostValues { count: usize, has_loss: bool },
     #[error(
         "it has lost synced writes, and not all of its values of that time are left, so keys may be \
          missing, have older or newer values, or return after their deletion"
     )]
     MixedValues,
     #[error(
-        "it has lost synced writes and has later values, so it cannot keep its entries from {0} on, \
-         which those writes may have replaced, and keys may be missing or have other values"
+        "it has lost synced writes, which may have replaced its entries from {0} on. A later value \
+         could commit the replacements, so it cannot keep those entries, and keys may be missing or \
+         have other values"
     )]
     LaterValues(Index),
     /// The only one that a [`Resolution`] cannot accept.
@@ -74,6 +78,8 @@ struct Loader<'a> {
     keys: Keys,
     /// The companions that no region has claimed yet, with their owners.
     companions: HashMap<u64, u64>,
+    /// The groups with entries that have lost writes, and name neither a region nor an owner.
+    ownerless: HashSet<u64>,
     /// The corrupt groups that no region has claimed yet.
     corrupt: HashMap<u64, Damage>,
     /// The causes by region.
@@ -98,6 +104,7 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
         table: Table::default(),
         keys: Keys::default(),
         companions: HashMap::new(),
+        ownerless: HashSet::new(),
         corrupt: HashMap::new(),
         damaged: BTreeMap::new(),
         damaged_groups: Vec::new(),
@@ -153,6 +160,9 @@ impl Loader<'_> {
         for (key, damage) in std::mem::take(&mut self.corrupt) {
             self.add_damage(key, key, Cause::Other(format!("its log is corrupt: {damage}")));
         }
+        for key in std::mem::take(&mut self.ownerless) {
+            self.add_damage(key, key, Cause::Other(FOREIGN.to_owned()));
+        }
         for (key, owner) in std::mem::take(&mut self.companions) {
             let log = self.groups.get(key).map_err(Error::from_log)?.reader();
             let has_loss = |it: &Arc<Region>| has_lost_writes(&it.reader) || has_lost_writes(&log);
@@ -186,6 +196,10 @@ impl Loader<'_> {
             return None;
         }
         let head = join_head(|slot| reader.meta(slot));
+        if head.is_empty() && has_lost_writes(&reader) && !is_blank(&reader) {
+            self.ownerless.insert(key);
+            return None;
+        }
         let header = Header::decode(&head).map(|(header, _)| header);
         let id = header.and_then(|header| header.id).unwrap_or(key);
         if self.is_unaccepted(id, loss) {
@@ -195,9 +209,7 @@ impl Loader<'_> {
         let is_duplicate = self.table.contains_key(&id);
         let (Some(header), false) = (header, is_duplicate) else {
             if !is_blank(&reader) {
-                let why = "its group was not written by this release of hardlog-raft-engine, or \
-                           has lost its first write";
-                self.add_damage(id, key, Cause::Other(why.to_owned()));
+                self.add_damage(id, key, Cause::Other(FOREIGN.to_owned()));
             } else if !self.is_unaccepted(id, loss) {
                 self.keys.spare.insert(key);
             }
@@ -223,27 +235,26 @@ impl Loader<'_> {
         }
         let why = format!("some of its key-values, in group {}, are damaged or lost", link.key);
         let region = Arc::clone(&self.table[&id]);
-        let mut has_loss = has_lost_writes(&region.reader);
-        // Since the time of an older head, the group may have been given to another region.
-        if self.companions.get(&link.key) != Some(&id) {
+        let has_loss = has_lost_writes(&region.reader)
+            || self.groups.get(link.key).is_ok_and(|log| has_lost_writes(&log.reader()));
+        if self.ownerless.remove(&link.key) {
+            self.accept(id, Some(link.key), Cause::LostWrites, [Step::Own(link.key, id)]);
+        } else if self.companions.remove(&link.key).is_none() {
             let cause = if has_loss { Cause::MixedValues } else { Cause::Other(why) };
             self.accept(id, None, cause, [Step::Link(region.key, None)]);
             return Ok(());
         }
-        self.companions.remove(&link.key);
         let head = region.view().head.clone();
         let head: Vec<_> = records_of(&head).collect();
         let Some(loaded) = Companion::load(self.groups, link, &head, started)? else {
             self.add_damage(id, link.key, Cause::Other(why));
             return Ok(());
         };
-        has_loss |= has_lost_writes(&loaded.companion.log.reader());
-        if !loaded.is_current {
-            let (cause, steps) = match has_loss || loaded.skipped_count > 0 {
-                true => plan_realignment(&region, link, &head, &loaded),
-                // These can be another node's values.
-                false => (Cause::Other(why), Vec::new()),
-            };
+        if !loaded.is_current && !has_loss && loaded.skipped_count == 0 {
+            // These can be another node's values.
+            self.add_damage(id, link.key, Cause::Other(why));
+        } else if let Some((cause, steps)) = realignment(&region, (link, &head), &loaded, has_loss)
+        {
             self.accept(id, Some(link.key), cause, steps);
         }
         // An older value, or another node's, can have the same digest as the lost one.
@@ -342,30 +353,34 @@ fn has_lost_writes(log: &LogReader) -> bool {
     log.data_loss() > Some(DataLoss::UnprovenTail)
 }
 
-/// What a region loses, and needs, to continue with a companion that its head does not describe.
-fn plan_realignment(
+/// What a region loses, and needs, if its head may not describe its companion.
+fn realignment(
     region: &Region,
-    link: CompanionLink,
-    head: &[Record<'_>],
-    Loaded { companion, map, skipped_count, .. }: &Loaded,
-) -> (Cause, Vec<Step>) {
-    if has_lost_writes(&region.reader)
-        && let Some(end) = companion.earlier_end(link, head)
-    {
-        return (Cause::LostWrites, vec![Step::Truncate(link.key, end)]);
+    (link, head): (CompanionLink, &[Record<'_>]),
+    Loaded { companion, map, is_current, skipped_count }: &Loaded,
+    has_loss: bool,
+) -> Option<(Cause, Vec<Step>)> {
+    let is_older = has_lost_writes(&region.reader);
+    let suspect = first_suspect(&region.reader).filter(|_| is_older && !map.is_empty());
+    if *is_current && suspect.is_none() {
+        return None;
     }
-    let has_later_values = !map.is_empty() && first_suspect(&companion.log.reader()).is_none();
-    if let Some(from) = first_suspect(&region.reader).filter(|_| has_later_values) {
-        return (Cause::LaterValues(from), vec![Step::Truncate(region.key, from)]);
-    }
-    match *skipped_count {
-        0 if map.is_empty() => {
+    let end = if is_older { companion.end_at(link, head) } else { None };
+    Some(match (end, suspect, *skipped_count) {
+        (Some(end), ..) if end < companion.log.next_log_index() => {
+            (Cause::LostWrites, vec![Step::Truncate(link.key, end)])
+        }
+        (Some(_), ..) => return None,
+        (None, Some(from), _) => (Cause::LaterValues(from), vec![Step::Truncate(region.key, from)]),
+        (None, None, 0) if map.is_empty() => {
             (Cause::MixedValues, vec![Step::Link(region.key, None), Step::Remove(link.key)])
         }
-        0 => (Cause::MixedValues, vec![Step::Link(region.key, Some(companion.link(map, head)))]),
+        (None, None, 0) => {
+            (Cause::MixedValues, vec![Step::Link(region.key, Some(companion.link(map, head)))])
+        }
         // `clean::replace_damaged` trims the unreadable entries, and stores the new digest.
-        count => (Cause::LostValues(count), Vec::new()),
-    }
+        (None, None, count) => (Cause::LostValues { count, has_loss }, Vec::new()),
+    })
 }
 
 /// Whether a group stores nothing.
@@ -386,7 +401,7 @@ fn describe(damaged: &BTreeMap<u64, Cause>, dir: &str, command: &str) -> String 
     }
     if damaged.values().all(|cause| !matches!(cause, Cause::Other(_))) {
         // Lost writes are recorded, so another repair would not bring those back.
-        if damaged.values().any(|cause| matches!(cause, Cause::LostValues(_))) {
+        if damaged.values().any(|cause| matches!(cause, Cause::LostValues { .. })) {
             text.push_str("first try `wal-tool repair` with this node's backup as the replica; ");
         }
         let _ = write!(

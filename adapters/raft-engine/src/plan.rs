@@ -267,35 +267,27 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    /// Saves the slots in which `self.head` differs from `old`. If there are any, returns the head's
-    /// place in `self.heads`.
+    /// Saves `self.head` if it differs from `old`, and then returns its place in `self.heads`.
     fn save_head(&mut self, old: &[u8], ops: &mut Batch) -> Option<Range<usize>> {
         let new = &self.head;
-        let mut has_changed = false;
-        for (slot, value) in changed_slots(old, new) {
-            ops.save_meta_from_slice(slot, Class::Ordered, value);
-            has_changed = true;
-        }
-        if !has_changed {
+        if new[..] == *old {
             return None;
         }
+        replace_head(old, new, ops);
         let start = self.heads.len();
         self.heads.extend_from_slice_copy(new);
         Some(start..self.heads.len())
     }
 }
 
-/// The slots in which the head `new` differs from `old`, with their new values.
-pub(crate) fn changed_slots<'a>(
-    old: &[u8],
-    new: &'a [u8],
-) -> impl Iterator<Item = (u64, &'a [u8])> {
+/// Saves all slots of a head, also the unchanged ones. After a lost batch, the parts of different
+/// heads could otherwise form a value that was never written.
+pub(crate) fn replace_head(old: &[u8], new: &[u8], ops: &mut Batch) {
     let starts = (0..old.len().max(new.len())).step_by(META_LEN_MAX);
-    (HEAD_SLOT..).zip(starts).filter_map(move |(slot, start)| {
-        let part = |len: usize| start.min(len)..(start + META_LEN_MAX).min(len);
-        let value = &new[part(new.len())];
-        (*value != old[part(old.len())]).then_some((slot, value))
-    })
+    for (slot, start) in (HEAD_SLOT..).zip(starts) {
+        let part = start.min(new.len())..(start + META_LEN_MAX).min(new.len());
+        ops.save_meta_from_slice(slot, Class::Ordered, &new[part]);
+    }
 }
 
 impl RegionPlan {

@@ -1,15 +1,16 @@
 //! Makes a region and its companion agree again, once an operator has accepted lost writes.
 //!
 //! A repair returns a region that has lost a batch to its entries and its head of that time. It does
-//! not know where the companion ended then, but the head's digest shows that.
+//! not know where the companion ended then, but the head's digest shows that, unless the values of
+//! several times have the same one.
 //!
 //! INVARIANT: a region never keeps entries that the lost batch may have replaced beside values that
 //! were written after that batch, because one of those could commit the replacements.
 
 use hardlog::{Batch, Class, Groups, Index, LogReader};
-use hardlog_adapter_core::key_values::{CompanionLink, Header, join_head};
+use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, join_head};
 
-use crate::plan::changed_slots;
+use crate::plan::replace_head;
 
 /// One change to the group with this key.
 pub(crate) enum Step {
@@ -17,11 +18,13 @@ pub(crate) enum Step {
     Truncate(u64, Index),
     /// Stores another reference to the companion in a region's head.
     Link(u64, Option<CompanionLink>),
+    /// Stores the id of a companion's region again.
+    Own(u64, u64),
     Remove(u64),
 }
 
-/// The first of the entries that a repair has kept although a lost batch may have replaced them.
-/// Such a log has nothing from after that batch.
+/// The first of the entries that a lost batch may have replaced. A repair sets the same mark if only
+/// the slots may be outdated, so these entries can also be sound.
 pub(crate) fn first_suspect(log: &LogReader) -> Option<Index> {
     log.maybe_lost().filter(|index| *index < log.next_log_index())
 }
@@ -32,6 +35,9 @@ pub(crate) fn apply(groups: &Groups, steps: Vec<Step>) -> hardlog::Result<()> {
         // DURABILITY: no sync. The acknowledgement of the losses follows in the same log.
         match step {
             Step::Truncate(key, from) => _ = groups.get(key)?.trim_tail(from)?,
+            Step::Own(key, id) => {
+                groups.get(key)?.save_meta(OWNER_SLOT, Class::Ordered, &id.to_le_bytes())?;
+            }
             Step::Remove(key) => groups.remove(key)?,
             Step::Link(key, companion) => {
                 let mut log = groups.get(key)?;
@@ -41,9 +47,7 @@ pub(crate) fn apply(groups: &Groups, steps: Vec<Step>) -> hardlog::Result<()> {
                 Header { companion, ..header }.encode(&mut new);
                 records.for_each(|record| record.encode(&mut new));
                 let mut batch = Batch::new();
-                for (slot, value) in changed_slots(&old, &new) {
-                    batch.save_meta_from_slice(slot, Class::Ordered, value);
-                }
+                replace_head(&old, &new, &mut batch);
                 log.write(&batch)?;
             }
         }

@@ -13,12 +13,12 @@ use hardlog::{
     },
     repair::{ApplyOptions, RepairOptions},
 };
-use hardlog_effort::budget;
+use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_raft_engine::{Engine, Error, Resolution};
 
 use crate::{
     matrix::{self, Client},
-    model::{self, Op, open_with, put},
+    model::{self, Op, append, open_with, put},
     tools::options,
 };
 
@@ -122,17 +122,24 @@ fn repaired(earlier: Writes, lost: Writes, later: Writes) -> (SimFs, model::Mode
     write(&engine, [put("state", 20, 9)]);
     later.into_iter().for_each(|op| _ = model::write(&engine, &[op], true).unwrap());
     Client::close(engine);
-    let name = disk.names(Dir::Root).into_iter().rfind(|it| it.ends_with(".wal")).unwrap();
-    let bytes = disk.read_file(Dir::Root, &name).unwrap();
-    let at = bytes.windows(10).position(|it| it == b"new leader").unwrap() as u64;
-    disk.zero(Dir::Root, &name, at - 150..at);
+    zero_and_repair(&disk, b"new leader", 150, 0);
+    (disk, before)
+}
 
+/// Zeroes the bytes around the start of `stored`, and repairs all groups.
+fn zero_and_repair(disk: &SimFs, stored: &[u8], before: u64, after: u64) {
+    let found = disk.names(Dir::Root).into_iter().find_map(|name| {
+        let at =
+            disk.read_file(Dir::Root, &name)?.windows(stored.len()).position(|it| it == stored);
+        Some((name, at? as u64))
+    });
+    let (name, at) = found.unwrap();
+    disk.zero(Dir::Root, &name, at - before..at + after);
     let request = RepairOptions::default().for_group(None).cut_groups(|_, _| true);
-    let loss = *request.plan(&disk).unwrap().to_accept().unwrap();
-    let accept = Some(loss.first..=loss.last.unwrap_or(Index::MAX));
+    let plan = request.plan(disk).unwrap();
+    let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(Index::MAX));
     let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
     request.apply(&(Arc::new(disk.clone()) as _), &how).unwrap();
-    (disk, before)
 }
 
 /// Accepts the loss, and returns the regions. A power cut at any call must lead to the same ones.
@@ -177,16 +184,25 @@ fn a_region_returns_to_its_entries_and_keys_before_a_lost_batch() {
 /// One of the later values could commit the replacements.
 #[test]
 fn a_region_whose_values_cannot_return_keeps_no_entry_that_may_have_been_replaced() {
-    let later = (2..6).map(|version| long("a", version)).collect();
-    let (disk, _) = repaired(vec![long("a", 1), long("b", 1)], vec![], later);
-    assert!(refusal(&disk).contains("cannot keep its entries from 1 on"));
-    let region = accept(&disk).0.remove(&REGION).unwrap();
-    assert_eq!(region.entries, []);
-    assert_eq!((region.values[&b"a"[..]][0], region.values[&b"b"[..]][0]), (5, 1));
+    let overwrites = || (3..7).map(|version| long("a", version)).collect::<Writes>();
+    // All such records have the same digest.
+    let sealed =
+        |id| (REGION, Op::Put("a".into(), Payloads::colliding(1).distinct(id, 1500).into()));
+    for (earlier, lost, later) in [
+        (vec![long("a", 1), long("b", 1)], vec![], overwrites()),
+        (vec![long("a", 1)], vec![long("a", 2)], overwrites()),
+        (vec![long("b", 1), sealed(1)], vec![], vec![sealed(6)]),
+    ] {
+        let Some((_, Op::Put(key, newest))) = later.last().cloned() else { unreachable!() };
+        let (disk, _) = repaired(earlier, lost, later);
+        assert!(refusal(&disk).contains("may have replaced its entries from 1 on"));
+        let region = accept(&disk).0.remove(&REGION).unwrap();
+        assert!(region.entries.is_empty() && region.values[&key] == newest);
+    }
 }
 
 #[test]
-fn a_region_whose_companion_is_gone_takes_no_other_one() {
+fn a_region_whose_companion_is_gone_is_kept() {
     let later = vec![(REGION, Op::Delete("a".into())), (REGION, put("b", 2, 250))];
     let other = (OTHER_REGION, put("a", 9, 1500));
     let (disk, _) = repaired(vec![long("a", 1)], vec![], [later, vec![other]].concat());
@@ -194,4 +210,36 @@ fn a_region_whose_companion_is_gone_takes_no_other_one() {
     let found = accept(&disk);
     assert_eq!(found.0[&OTHER_REGION].values[&b"a"[..]][0], 9);
     assert!(found.0[&REGION].values.get(&b"a"[..]).is_none_or(|value| value[0] == 1));
+}
+
+#[test]
+fn a_region_is_kept_if_its_companion_has_lost_the_name_of_its_owner() {
+    let (disk, engine) = model::create(1);
+    write(&engine, [Op::Append(entries("leader", 1))]);
+    (201..204).for_each(|version| write(&engine, [put(&version.to_string(), version, 400)]));
+    Client::close(engine);
+    zero_and_repair(&disk, &[201; 400], 20, 100);
+    assert_eq!(accept(&disk).0[&REGION].entries, entries("leader", 1));
+}
+
+#[test]
+fn a_lost_batch_does_not_join_the_parts_of_different_heads() {
+    let (disk, engine) = model::create(1);
+    write(&engine, [put("a", 1, 8)]);
+    // Only on a full disk does a long value stay in the head.
+    disk.set_capacity(Some(disk.used() + (600 << 10)));
+    let fill =
+        |index| model::write(&engine, &[(OTHER_REGION, append(index..index + 1, 500))], true);
+    let _ = (1..).find(|index| fill(*index).is_err());
+    disk.set_capacity(Some(disk.used()));
+    for op in [put("z", 200, 3900), put("z", 201, 4120), put("z", 202, 4120), put("a", 2, 8)] {
+        write(&engine, [op]);
+    }
+    Client::close(engine);
+    disk.set_capacity(None);
+    assert!(model::companions(&disk).is_empty());
+    zero_and_repair(&disk, &[202; 100], 40, 0);
+    drop(open(&disk, &accepted()).unwrap());
+    let value = model::open(&disk).unwrap().get(REGION, b"z").unwrap();
+    assert!(value == [201; 4120] || value == [202; 4120]);
 }
