@@ -51,7 +51,13 @@ impl SpaceWatch {
     /// Waits for the disk.
     pub(crate) fn new(log: &Log) -> Self {
         let (reader, store) = (log.reader(), log.snapshots());
-        reserve(&store, 0);
+        if !reserve(&store, 0) {
+            // The reserve has ended with the last process, and a shortage may pass. The rest lets a
+            // state that has outgrown its disk be deleted.
+            let len =
+                reader.snapshot_mark().map_or(0, |it| it.size).min(store.free_space() / 8 * 7);
+            _ = store.reserve(len, len);
+        }
         Self { reader, store, step_count: 0, newest: None, earlier_len: 0, failed_at: None }
     }
 
@@ -80,8 +86,13 @@ impl SpaceWatch {
             (self.newest, self.earlier_len, self.failed_at) = (id, 0, None);
         }
         let growth = self.earlier_len + grown_len;
-        // The other half is for the entries that arrive during the snapshot. 0 may mean unknown.
-        let is_filling = free > 0 && free / 2 < growth;
+        // The other half is for the entries that arrive during the snapshot.
+        let is_filling = free / 2 < growth;
+        // If no space is reported, only an allocation can tell whether there is any.
+        let is_short = free > 0 && is_filling && (size == 0 || free / 2 < size);
+        if free > 0 && is_filling && grown_len >= size / GROWTH_DIVISOR {
+            return Remedy { takes_snapshot: true, stops_retaining: is_short };
+        }
         let has_more = self.failed_at.is_none_or(|before| free > before + STEP_LEN);
         // A failed attempt makes appends wait, but a trim can leave its space in spare files.
         let is_reserved = (has_more || step_count.is_power_of_two())
@@ -91,10 +102,7 @@ impl SpaceWatch {
         if is_urgent || is_reserved {
             self.failed_at = is_urgent.then_some(free);
         }
-        Remedy {
-            takes_snapshot: is_urgent || is_filling && grown_len >= size / GROWTH_DIVISOR,
-            stops_retaining: !is_reserved || is_filling && (size == 0 || free / 2 < size),
-        }
+        Remedy { takes_snapshot: is_urgent, stops_retaining: is_short || !is_reserved }
     }
 }
 
@@ -202,6 +210,17 @@ mod tests {
         assert_eq!(node.log.snapshots().list().unwrap().len(), 1);
         node.fill();
         node.fs.set_capacity(Some(34 * STEP_LEN));
+        node.snapshot().unwrap();
+    }
+
+    #[test]
+    fn a_start_during_a_shortage_keeps_most_of_the_free_space_from_the_log() {
+        let mut node = Node::new(Options::new(), 10, 30);
+        node.log.snapshots().reserve(0, 0).unwrap();
+        node.fs.set_capacity(Some(node.fs.used() + 8 * STEP_LEN));
+        drop(SpaceWatch::new(&node.log));
+        node.fill();
+        node.fs.set_capacity(Some(node.fs.used() + 4 * STEP_LEN));
         node.snapshot().unwrap();
     }
 

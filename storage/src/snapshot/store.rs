@@ -340,11 +340,11 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// For `hardlog-raft`: the free bytes of the snapshots' file system, or 0 if that is unknown.
+    /// For `hardlog-raft`: the free bytes of the log's file system, or 0 if that is unknown.
     #[doc(hidden)]
     #[must_use]
     pub fn free_space(&self) -> u64 {
-        self.files.fs.free_space_in(Dir::Snapshots).unwrap_or(0)
+        self.files.fs.free_space().unwrap_or(0)
     }
 
     /// The file length of the newest snapshot, or 0 if there is none or that is unknown.
