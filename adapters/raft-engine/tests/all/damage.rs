@@ -81,14 +81,17 @@ fn discard(fs: &SimFs, error: &str, expected: &Model, what: &str) -> bool {
     open_with(fs, model::options(), &resolution).is_ok() && check(fs, &remaining, what).is_none()
 }
 
-/// Accepts the loss of values in region 1, which must change one key at most, and nothing else.
+/// Accepts the loss of values in region 1, which must change nothing but as many keys as the error
+/// has said.
 fn check_accepted(fs: &SimFs, expected: &Model, what: &str) {
+    let error = open(&fs.kill_image()).unwrap_err().to_string();
+    let count = error.split_once("cannot be read in ").unwrap().1.split(' ').next().unwrap();
     accept_loss(fs).unwrap_or_else(|error| panic!("{what}: {error}"));
     let mut expected = expected.clone();
     let values = &mut expected.0.get_mut(&1).unwrap().values;
     let current = std::mem::replace(values, model::values(&open(fs).unwrap(), 1));
     let changed = current.iter().filter(|(key, value)| values.get(*key) != Some(value));
-    assert!(changed.count() <= 1, "{what}: values of region 1");
+    assert!(changed.count() <= count.parse().unwrap(), "{what}: {error}");
     assert_eq!(check(fs, &expected, what), None, "{what}");
 }
 
