@@ -186,8 +186,7 @@ fn a_region_returns_to_its_entries_and_keys_before_a_lost_batch() {
 fn a_region_whose_values_cannot_return_keeps_no_entry_that_may_have_been_replaced() {
     let overwrites = || (3..7).map(|version| long("a", version)).collect::<Writes>();
     // All such records have the same digest.
-    let sealed =
-        |id| (REGION, Op::Put("a".into(), Payloads::colliding(1).distinct(id, 1500).into()));
+    let sealed = |id| (REGION, Op::Put("a".into(), Payloads::colliding(1).distinct(id, 1500)));
     for (earlier, lost, later) in [
         (vec![long("a", 1), long("b", 1)], vec![], overwrites()),
         (vec![long("a", 1)], vec![long("a", 2)], overwrites()),
