@@ -37,7 +37,7 @@ pub struct Resolution {
     /// must join its peers as a new member. Regions that are not damaged are kept.
     pub discard: Vec<u64>,
     /// Keeps the regions that have lost synced writes, or have damaged values, unless they are
-    /// in `discard`. They may lack entries and keys, and have deleted keys and older values,
+    /// in `discard`. They may lack entries and keys, and have deleted keys and other values,
     /// including an older vote. A directory that may lack whole regions, such as a restored one,
     /// always needs this.
     pub accepts_loss: bool,
@@ -188,8 +188,7 @@ impl Loader<'_> {
     /// Classifies a group. Returns the id and the link if it is a region with a companion.
     fn read_group(&mut self, key: u64, log: Log) -> Option<(u64, CompanionLink)> {
         let reader = log.reader();
-        let loss = reader.data_loss();
-        self.loss = self.loss.max(loss);
+        self.loss = self.loss.max(reader.data_loss());
         // `attach_companion` decides about a companion's losses.
         if let Some(owner) = reader.meta(OWNER_SLOT).and_then(|id| id[..].try_into().ok()) {
             self.companions.insert(key, u64::from_le_bytes(owner));
@@ -202,7 +201,7 @@ impl Loader<'_> {
         }
         let header = Header::decode(&head).map(|(header, _)| header);
         let id = header.and_then(|header| header.id).unwrap_or(key);
-        if self.is_unaccepted(id, loss) {
+        if self.is_unaccepted(id, &reader) {
             self.add_damage(id, key, Cause::LostWrites);
         }
         // A second group for one region is damage, like a head that cannot be decoded.
@@ -210,7 +209,7 @@ impl Loader<'_> {
         let (Some(header), false) = (header, is_duplicate) else {
             if !is_blank(&reader) {
                 self.add_damage(id, key, Cause::Other(FOREIGN.to_owned()));
-            } else if !self.is_unaccepted(id, loss) {
+            } else if !self.is_unaccepted(id, &reader) {
                 self.keys.spare.insert(key);
             }
             return None;
@@ -258,7 +257,7 @@ impl Loader<'_> {
             self.accept(id, Some(link.key), cause, steps);
         }
         // An older value, or another node's, can have the same digest as the lost one.
-        if self.is_unaccepted(id, loaded.companion.log.data_loss()) {
+        if self.is_unaccepted(id, &loaded.companion.log.reader()) {
             self.add_damage(id, link.key, Cause::LostWrites);
         }
         region.lock().companion = Some(Box::new(loaded.companion));
@@ -296,8 +295,8 @@ impl Loader<'_> {
         self.resolution.accepts_loss && !self.resolution.discard.contains(&region)
     }
 
-    fn is_unaccepted(&self, region: u64, loss: Option<DataLoss>) -> bool {
-        loss > Some(DataLoss::UnprovenTail) && !self.is_kept(region)
+    fn is_unaccepted(&self, region: u64, log: &LogReader) -> bool {
+        has_lost_writes(log) && !self.is_kept(region)
     }
 
     /// The command that removes every damaged region, and after which the directory opens.
@@ -320,8 +319,7 @@ impl Loader<'_> {
         let refuse = |why: &str| Err(Error::Corruption(format!("cannot open {dir}: {why}")));
         // The default log records the losses that no group can be named for.
         let default_log = self.groups.default_log().map_err(Error::from_log);
-        let may_lack_regions =
-            default_log.as_ref().is_ok_and(|log| log.data_loss() > Some(DataLoss::UnprovenTail));
+        let may_lack_regions = default_log.as_ref().is_ok_and(|log| has_lost_writes(&log.reader()));
         let command = self.resolving_command(dir, may_lack_regions);
         let mut unresolved = self.damaged.clone();
         unresolved.retain(|id, _| !self.resolution.discard.contains(id));
