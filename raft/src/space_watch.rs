@@ -52,8 +52,8 @@ impl SpaceWatch {
     pub(crate) fn new(log: &Log) -> Self {
         let (reader, store) = (log.reader(), log.snapshots());
         if !reserve(&store, 0) {
-            // The reserve has ended with the last process, and a shortage may pass. The rest lets a
-            // state that has outgrown its disk be deleted.
+            // The reserve has ended with the last process, and a shortage may pass. The log keeps
+            // an eighth of the free space, so that it can still take some commands.
             let len =
                 reader.snapshot_mark().map_or(0, |it| it.size).min(store.free_space() / 8 * 7);
             _ = store.reserve(len, len);
@@ -88,8 +88,8 @@ impl SpaceWatch {
         let growth = self.earlier_len + grown_len;
         // The other half is for the entries that arrive during the snapshot.
         let is_filling = free / 2 < growth;
-        // If no space is reported, only an allocation can tell whether there is any.
         let is_short = free > 0 && is_filling && (size == 0 || free / 2 < size);
+        // If no space is reported, only the allocation below can tell whether there is any.
         if free > 0 && is_filling && grown_len >= size / GROWTH_DIVISOR {
             return Remedy { takes_snapshot: true, stops_retaining: is_short };
         }

@@ -81,8 +81,8 @@ fn discard(fs: &SimFs, error: &str, expected: &Model, what: &str) -> bool {
     open_with(fs, model::options(), &resolution).is_ok() && check(fs, &remaining, what).is_none()
 }
 
-/// Accepts the loss of values in region 1, which must change nothing but as many keys as the error
-/// has said.
+/// Accepts the loss of values in region 1, and checks that it changes only keys, and no more of them
+/// than the error counts.
 fn check_accepted(fs: &SimFs, expected: &Model, what: &str) {
     let error = open(&fs.kill_image()).unwrap_err().to_string();
     let count = error.split_once("cannot be read in ").unwrap().1.split(' ').next().unwrap();
