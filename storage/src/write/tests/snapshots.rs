@@ -277,3 +277,20 @@ fn appends_cannot_take_the_space_of_the_older_snapshot() {
     let exclusions: Vec<_> = exclusions.iter().collect();
     assert_eq!(exclusions, [true; 2], "no append comes between the deletion and the allocation");
 }
+
+#[test]
+fn a_snapshot_whose_failed_rename_took_effect_does_not_become_the_reserve() {
+    use crate::fs::sim::{Call, EIO, Effect, Fault, When};
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options(4 * MIB)).unwrap();
+    append(&mut log, 64 << 10);
+    let (store, id) = (log.snapshots(), log.last_id().unwrap());
+    store.reserve(8 * MIB, 8 * MIB).unwrap();
+    fs.set_capacity(Some(fs.used() + 4 * MIB));
+    let mut writer = store.begin(id, b"").unwrap();
+    writer.write_all(&vec![7; 11 << 20]).unwrap();
+    let when = When::Kind(Call::Rename, fs.count(Call::Rename));
+    fs.inject(Fault::once(when, Effect::DoneButFail(EIO)));
+    writer.commit().unwrap_err();
+    store.verify(id).unwrap();
+}
