@@ -48,8 +48,8 @@ fn no_single_fault_of_groups_is_mishandled() {
 }
 
 #[test]
-fn no_single_fault_after_staged_rotations_is_mishandled() {
-    search(|seed| History::generate_staged(seed, &GROUPS));
+fn no_single_fault_after_copied_batches_is_mishandled() {
+    search(|seed| History::generate_with_copies(seed, &GROUPS));
 }
 
 #[test]
@@ -110,8 +110,8 @@ fn no_unreadable_sector_of_groups_is_mishandled() {
 
 #[test]
 #[ignore = "slow"]
-fn no_unreadable_sector_after_staged_rotations_is_mishandled() {
-    search_sectors(|seed| History::generate_staged(seed, &GROUPS));
+fn no_unreadable_sector_after_copied_batches_is_mishandled() {
+    search_sectors(|seed| History::generate_with_copies(seed, &GROUPS));
 }
 
 fn with_folios(seed: u64, keys: &[Key]) -> History {

@@ -337,20 +337,6 @@ impl Encoder {
         end
     }
 
-    /// Leaves `len` bytes for [`Self::fill_in`].
-    pub(super) fn skip(&mut self, len: usize) {
-        self.buf.resize(self.buf.len() + len, 0);
-    }
-
-    /// Stores what `write` emits at offset `at`, which was skipped.
-    #[inline(always)]
-    pub(super) fn fill_in(&mut self, at: usize, write: impl FnOnce(&mut Self)) {
-        let end = self.buf.len();
-        write(self);
-        self.buf.copy_within(end.., at);
-        self.buf.truncate(end);
-    }
-
     pub(super) fn u32(&mut self, value: u32) {
         self.buf.extend_from_slice(&value.to_le_bytes());
     }

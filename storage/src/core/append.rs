@@ -54,8 +54,6 @@ impl Core {
     ) -> Result<Appended> {
         let NewBatch { bytes, marker, needs_tag, starts_writeback } = batch;
         let len = bytes.len();
-        // A staged rotation copies the markers too.
-        let marker_copy = if writer.staged_tail.is_some() { marker.clone() } else { None };
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, marker, needs_tag)?;
         if starts_writeback {
@@ -63,9 +61,6 @@ impl Core {
         }
         let undo = undo(writer.stream.active());
         let cached = CachedBatch { segment, offset, end, seq, bytes, undo, counted: 0 };
-        if let Some(tail) = &mut writer.staged_tail {
-            tail.record(Some(&cached), marker_copy);
-        }
         let evicted = self.read_shared.cache_batch(cached, &mut writer.stream);
         metrics::batch_written(len);
         Ok(Appended { seq, offset, _evicted: evicted })
@@ -83,12 +78,8 @@ impl Writer {
     pub(crate) fn write_marker(&mut self, is_last: bool) -> Result<bool> {
         let seq = self.stream.offsets().seq();
         let marker = self.groups.encode_marker(self.format(), seq, self.retention.oldest(), &[]);
-        let copy = self.staged_tail.is_some().then(|| marker.clone());
         let is_written = self.stream.marker(marker, is_last)?;
         if is_written {
-            if let Some(tail) = &mut self.staged_tail {
-                tail.record(None, copy);
-            }
             self.groups.record_marker(seq);
         }
         Ok(is_written)

@@ -17,7 +17,6 @@ pub(crate) mod append;
 pub(crate) mod lock;
 pub(crate) mod registry;
 pub(crate) mod reserve;
-pub(crate) mod staged_tail;
 pub(crate) mod sync;
 pub(crate) mod throttle;
 pub(crate) mod wake;
@@ -30,7 +29,6 @@ use self::{
     lock::{SlowWriter, WriterLock},
     registry::{GroupRegistry, Logs},
     reserve::SpaceReserve,
-    staged_tail::StagedTail,
     throttle::Throttle,
     wake::Wake,
 };
@@ -86,8 +84,6 @@ pub(crate) struct Writer {
     pub(crate) space: SpaceReserve,
     pub(crate) throttle: Throttle,
     pub(crate) activity: Activity,
-    /// Records all writes from the start of a staged rotation until its commit or cancellation.
-    pub(crate) staged_tail: Option<StagedTail>,
     /// The segment with the application's last batch, or the newest one that the open found.
     pub(crate) last_written: SegmentId,
 }
@@ -143,7 +139,6 @@ impl Core {
             retention: Retention::new(stream.chain()[0].id()),
             throttle: Throttle::default(),
             activity: Activity::default(),
-            staged_tail: None,
             last_written: stream.active().id(),
             stream,
             groups,
@@ -245,7 +240,7 @@ impl Writer {
         Reclaimed { oldest: self.stream.chain()[0].id(), pass_count: self.space.pass_count() }
     }
 
-    /// Whether work that can wait may take disk space, such as preallocation or a staged rotation.
+    /// Whether work that can wait may take disk space, such as preallocation.
     pub(crate) fn allows_upkeep(&self) -> bool {
         !self.space.is_full() && !self.stream.health.is_halted()
     }

@@ -28,7 +28,7 @@ use std::{
 
 use self::waiters::{NO_GROUP, Waiters};
 use crate::{
-    batch::{PAGE, groups::GroupNumber},
+    batch::groups::GroupNumber,
     core::{Wait, wake::Wake},
     error::{Error, Result, kinds::Reclaiming},
     fs::{Fs, OUT_OF_INODES},
@@ -483,19 +483,8 @@ impl SpaceReserve {
     #[cold]
     fn resize_segments(&self, stream: &mut Stream) {
         let format = stream.active().header.format;
-        let lead = match stream.options.background {
-            true => format.rotation_lead(self.state_len, stream.options.segment_size),
-            // Only the worker could write State while the application continues.
-            false => 0,
-        };
         let len_min = format.segment_len_min(self.state_len, stream.options.large_segment_size);
-        stream.set_segment_len_min(len_min, lead);
-        // A staged segment starts with one more marker. With large blocks and a very short segment,
-        // that could make the next rotation due at once.
-        let empty_len = self.layout(stream).rotation_cost();
-        if stream.segment_len() - stream.reserve() < empty_len + lead + PAGE {
-            stream.set_segment_len_min(len_min, 0);
-        }
+        stream.set_segment_len_min(len_min);
     }
 
     // ---- rotation

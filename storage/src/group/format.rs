@@ -11,10 +11,10 @@ use crate::batch::{
     change::{AppendedRun, Changes},
     encode_marker, encode_state,
     groups::{
-        GroupNumber, SharedState,
+        GroupNumber, NewGroup, SharedState,
         changes::GroupChanges,
-        first_marker::FirstMarker,
         rows::{self, StateRow},
+        seq_distance,
         summary::{self, MarkerSummary},
     },
     state::LogState,
@@ -47,19 +47,6 @@ impl Format {
         }
     }
 
-    /// The room that a segment keeps for the writes while a State of `state_len` bytes is written to
-    /// its successor. It is 0 if that takes so little time that the writes can wait.
-    pub(crate) fn rotation_lead(self, state_len: u64, segment_size: u64) -> u64 {
-        const STAGED_LEN_MIN: u64 = 1 << 20;
-        const LEAD_MIN: u64 = 4 << 20;
-        /// With this lead, the segments for the largest State stay below 4 GiB.
-        const LEAD_MAX: u64 = 256 << 20;
-        if self == Self::SingleLog || state_len < STAGED_LEN_MIN.min(segment_size / 64) {
-            return 0;
-        }
-        state_len.clamp(LEAD_MIN.min(segment_size / 16), LEAD_MAX)
-    }
-
     /// The lowest batch limit in a segment header. It leaves room for State and for markers.
     pub(crate) const fn batch_max_min(self) -> u64 {
         match self {
@@ -76,7 +63,7 @@ impl Format {
     ) -> Vec<Vec<u8>> {
         match self {
             Self::SingleLog => vec![encode_state(groups[0].state)],
-            Self::Groups => rows::encode(groups.iter().cloned(), Some(shared)),
+            Self::Groups => rows::encode(groups.iter().cloned(), shared),
         }
     }
 
@@ -87,14 +74,19 @@ impl Format {
         shared: SharedState,
         seq: u64,
     ) -> Vec<u8> {
-        if self == Self::SingleLog {
-            return encode_marker(groups[0].state);
-        }
-        let mut marker = FirstMarker::new(seq, groups.len(), shared.next_group);
-        for row in groups {
-            marker.add(row);
-        }
-        marker.finish(shared.oldest_segment)
+        let distance = |row: &StateRow<_>| (row.number, seq_distance(seq, row.last_write_seq));
+        let created = |row: &StateRow<&LogState>| {
+            (row.number, NewGroup { key: row.key, first: row.state.first })
+        };
+        let summary = MarkerSummary {
+            since: None,
+            shared,
+            writers: groups.iter().map(distance).collect(),
+            created: groups[1..].iter().map(created).collect(),
+            destroyed: Vec::new(),
+            hard_states: groups.iter().map(|row| (row.number, row.state)).collect(),
+        };
+        self.encode_marker(&summary, groups[0].state)
     }
 
     /// Encodes a marker. The marker of a single log always repeats the hard state of `group0`.

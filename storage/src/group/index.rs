@@ -446,11 +446,6 @@ impl EntryIndex {
         self.last_run == Some((id.term, id.tag))
     }
 
-    /// Starts to load one level of the table of sealed segments.
-    pub(crate) fn prefetch_spans(&self, level: Level) {
-        self.sealed.prefetch(level);
-    }
-
     /// Starts to load one level of what [`Self::live_bytes`] needs.
     pub(crate) fn prefetch_for_measurement(&self, level: Level) {
         self.sealed.prefetch(level);

@@ -39,11 +39,15 @@ impl Log {
         self.wal().rotator().rotate(SpaceClass::Entries)
     }
 
-    /// Starts a staged rotation or runs its next step. Returns false once it has ended, or if the log
-    /// has no worker or too few groups for one. For tests.
+    /// Rotates as after a failed write, which moves the last batches to the successor. For tests.
+    ///
+    /// # Errors
+    /// `Io`, `Full`, `Poisoned`.
     #[doc(hidden)]
-    pub fn stage_rotation(&self) -> bool {
-        self.wal().rotation.request_staging() && self.wal().rotation.step_rotation()
+    pub fn rotate_after_failure(&mut self) -> Result<()> {
+        let mut rotator = self.wal().rotator();
+        self.wal().health.mark_unwritable("a test has failed the segment".to_owned());
+        rotator.rotate(SpaceClass::Vote)
     }
 
     /// Runs one round of the background worker as if `elapsed` had passed since the previous one.

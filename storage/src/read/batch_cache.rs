@@ -74,9 +74,6 @@ pub(crate) struct BatchCache {
     batches: VecDeque<CachedBatch>,
     bytes: u64,
     copied_tails: Vec<CopiedTail>,
-    /// The batches that staged rotations have copied, by their old segment. They are too many to
-    /// free under a lock, so the rotation decides when to take them.
-    staged_tails: Vec<(SegmentId, VecDeque<CachedBatch>)>,
     /// The sequence number of each batch that references payloads, and their count. It may still
     /// list evicted batches.
     referencing: VecDeque<(u64, usize)>,
@@ -112,7 +109,6 @@ impl BatchCache {
             batches,
             bytes,
             copied_tails,
-            staged_tails: Vec::new(),
             referencing: VecDeque::new(),
             active,
             base,
@@ -278,7 +274,6 @@ impl BatchCache {
     #[cfg(test)]
     pub(crate) fn held_len(&self) -> usize {
         let tails = self.copied_tails.iter().flat_map(|tail| &tail.batches);
-        let tails = tails.chain(self.staged_tails.iter().flat_map(|(_, batches)| batches));
         self.batches.iter().chain(tails).map(|batch| batch.bytes.len()).sum()
     }
 
@@ -347,28 +342,6 @@ impl BatchCache {
         }
     }
 
-    /// Switches to the segment `next`, which has copies of the old segment's last `batches` up to
-    /// `base`. The copies are not cached, because no failed writeback can corrupt them. The
-    /// originals stay readable until [`Self::take_staged_tail`].
-    pub(crate) fn rotate_past(
-        &mut self,
-        next: SegmentId,
-        base: DurablePoint,
-        batches: VecDeque<CachedBatch>,
-    ) {
-        debug_assert!(next > self.active, "segment {next} cannot succeed segment {}", self.active);
-        self.base = base;
-        self.is_complete = batches.is_empty();
-        self.staged_tails.push((self.active, batches));
-        self.active = next;
-    }
-
-    /// Takes the batches that were copied out of `segment`. No reader may need them any more.
-    pub(crate) fn take_staged_tail(&mut self, segment: SegmentId) -> Option<VecDeque<CachedBatch>> {
-        let at = self.staged_tails.iter().position(|(old, _)| *old == segment)?;
-        Some(self.staged_tails.remove(at).1)
-    }
-
     /// Frees the copied tails that no reader can ask for any more.
     fn drop_unused_tails(&mut self) {
         self.copied_tails.retain(|tail| tail.versions.iter().any(IndexLifetime::is_alive));
@@ -412,7 +385,6 @@ impl BatchCache {
         };
         search(&self.batches)
             .or_else(|| self.copied_tails.iter().find_map(|tail| search(&tail.batches)))
-            .or_else(|| self.staged_tails.iter().find_map(|(_, batches)| search(batches)))
             .inspect(|_| self.was_used.set(true))
     }
 }

@@ -293,13 +293,6 @@ impl PublishedLog {
     /// Replaces the current version. The caller holds the writer lock.
     pub(crate) fn publish(&self, mut version: Arc<Version>) {
         self.seq.store(version.seq, Ordering::Relaxed);
-        self.swap_version(&mut version);
-    }
-
-    /// Like [`Self::publish`], for a version with the same last batch. Leaves the previous one in
-    /// its place.
-    pub(crate) fn swap_version(&self, version: &mut Arc<Version>) {
-        debug_assert_eq!(version.seq, self.seq(), "group {} changes its last batch", self.number);
         let mut newest = self.newest_mut();
         debug_assert!(
             version.index.active_header().id >= newest.index.active_header().id,
@@ -308,8 +301,9 @@ impl PublishedLog {
             newest.index.active_header().id,
             version.index.active_header().id
         );
-        self.record_address(version);
-        std::mem::swap(&mut *newest, version);
+        self.record_address(&version);
+        // The old version is dropped without the lock.
+        std::mem::swap(&mut *newest, &mut version);
     }
 }
 

@@ -8,25 +8,17 @@
 //! copied. The file is built in `tmp/`. It becomes part of the log only after the caller syncs and
 //! renames it.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{io, path::PathBuf, sync::Arc};
 
 use crate::{
     batch::{
         BATCH_HEADER_LEN, HeaderParams, PAGE, complete_header,
-        end_mark::{EndMark, MARKER_TAG, tag_offset, untouched_from},
+        end_mark::{EndMark, untouched_from},
         groups::rows,
         marker_offset, pad_to_block,
     },
     error::{Error, Result},
-    fs::{
-        Access, Dir, File, Fs,
-        paced::{IO_STEP, write_in_steps},
-        write_full,
-    },
+    fs::{Access, Dir, File, Fs, write_full},
     segment::{
         fill,
         header::{BATCHES_OFFSET, SegmentHeader},
@@ -63,22 +55,6 @@ impl BlankFile {
         };
         let file = created.map_err(|e| Error::io("create", path(), e))?;
         Ok(Self { name, file, len: 0, recycled: false })
-    }
-
-    /// Gives the file another name in `tmp/`, or else deletes it.
-    ///
-    /// # Errors
-    /// `Io`, `Full`.
-    pub(crate) fn renamed(self, fs: &dyn Fs, name: String) -> Result<Self> {
-        // DURABILITY: no sync, because recovery does not depend on any name in tmp/.
-        let Err(e) = fs.rename((Dir::Tmp, &self.name), (Dir::Tmp, &name)) else {
-            return Ok(Self { name, ..self });
-        };
-        // A rename that reports an error may have taken effect.
-        let _ = fs.unlink(Dir::Tmp, &self.name);
-        // One of the two names is missing, and the next open deletes a leftover.
-        let _ = fs.unlink(Dir::Tmp, &name);
-        Err(Error::io("rename", fs.file_path(Dir::Tmp, &self.name), e))
     }
 
     /// Checks that no other program has replaced the file or cut it below `len_min` bytes.
@@ -120,8 +96,6 @@ pub(crate) struct BuiltSegment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
-    /// The end of the last marker.
-    pub(crate) end: u64,
     /// The length of the file's preallocated space.
     pub(crate) preallocated_len: u64,
 }
@@ -135,7 +109,8 @@ pub(crate) struct FirstBatch {
 }
 
 impl NewSegment {
-    /// Like [`Self::empty`], and writes the first batch.
+    /// Starts a segment with its `first` batch. The creation time, the compatible features and the
+    /// initial synced length in `header` are replaced.
     ///
     /// # Errors
     /// `Io` or `Full`, as for every method that writes.
@@ -147,21 +122,6 @@ impl NewSegment {
         first: FirstBatch,
     ) -> Result<Self> {
         let FirstBatch { seq, mut state } = first;
-        let mut new = Self::empty(fs, blank, path, header, seq);
-        new.assign_offset(&mut state, seq);
-        new.write(&state, BATCHES_OFFSET)?;
-        Ok(new)
-    }
-
-    /// Starts a segment that follows the batch `seq`. The creation time, the compatible features
-    /// and the initial synced length in `header` are replaced.
-    pub(crate) fn empty(
-        fs: &dyn Fs,
-        blank: &BlankFile,
-        path: PathBuf,
-        header: SegmentHeader,
-        seq: u64,
-    ) -> Self {
         let file = Arc::clone(&blank.file);
         let len = blank.len;
         let created = u64::try_from(fs.now().as_nanos()).unwrap_or(u64::MAX);
@@ -176,7 +136,7 @@ impl NewSegment {
             initial_synced_len: 0,
             ..header
         };
-        Self {
+        let mut new = Self {
             block: fs.block(),
             file,
             path,
@@ -186,7 +146,10 @@ impl NewSegment {
             seq,
             end: BATCHES_OFFSET,
             undecodable: None,
-        }
+        };
+        new.assign_offset(&mut state, seq);
+        new.write(&state, BATCHES_OFFSET)?;
+        Ok(new)
     }
 
     /// Returns the end offset of the last batch.
@@ -203,39 +166,6 @@ impl NewSegment {
     /// writes the batch later, possibly with others.
     pub(crate) fn assign_offset(&mut self, batch: &mut [u8], seq: u64) {
         self.place(batch, seq, Placed::Batch);
-    }
-
-    /// Like [`Self::assign_offset`], after the initial synced length. The file is synced before
-    /// anyone reads it, so the header records all earlier batches as durable.
-    pub(crate) fn assign_offset_as_durable(&mut self, batch: &mut [u8], seq: u64) {
-        self.durable = seq - 1;
-        self.place(batch, seq, Placed::Batch);
-        self.durable = seq;
-    }
-
-    /// Appends a marker, and the zeros before it, to a `buffer` that ends with the last batch.
-    pub(crate) fn buffer_marker(&mut self, mut marker: Vec<u8>, buffer: &mut Vec<u8>) {
-        let before = self.end;
-        let gap = usize::try_from(self.place_marker(&mut marker) - before).expect("about a page");
-        buffer.resize(buffer.len() + gap, 0);
-        if marker.len() > buffer.len() {
-            // A marker that lists all groups is too long for a second allocation.
-            marker.splice(..0, buffer.drain(..));
-            *buffer = marker;
-        } else {
-            buffer.extend_from_slice(&marker);
-        }
-    }
-
-    /// Makes the initial synced length end here, and not where [`Self::finish`] ends. Returns the
-    /// header, which later batches must leave unchanged.
-    pub(crate) const fn end_initial_contents(&mut self) -> SegmentHeader {
-        self.header.initial_synced_len = self.end;
-        self.header
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
     }
 
     /// Pads a marker, completes its header, and returns its offset.
@@ -269,25 +199,6 @@ impl NewSegment {
     /// Writes consecutive batches whose assigned offsets start at `offset`.
     pub(crate) fn write(&self, batches: &[u8], offset: u64) -> Result<()> {
         write_full(&*self.file, batches, offset).map_err(|e| self.io(e))
-    }
-
-    /// Like [`Self::write`], without filling the device's queue.
-    pub(crate) fn write_paced(&self, batches: &[u8], offset: u64) -> Result<()> {
-        write_in_steps(&*self.file, batches, offset).map_err(|e| self.io(e))
-    }
-
-    /// Zero-fills the space after the batches up to `end`, without filling the device's queue.
-    pub(crate) fn fill_paced(&mut self, end: u64) -> Result<()> {
-        let end = end.next_multiple_of(PAGE);
-        while self.len.max(self.end) < end {
-            let from = self.len.max(self.end);
-            let to = end.min(from + IO_STEP);
-            fill(&*self.file, from, to).map_err(|e| self.io(e))?;
-            // DURABILITY: none. The caller syncs the file when it is complete.
-            self.file.write_back_and_wait(from, to - from).map_err(|e| self.io(e))?;
-            self.len = to;
-        }
-        Ok(())
     }
 
     /// Preallocates the file up to `end` without zero-filling. The new space still reads as zeros.
@@ -328,18 +239,10 @@ impl NewSegment {
             let at = end + BATCH_HEADER_LEN as u64;
             self.write(&mark.encode(self.header.salt, at), at)?;
         }
-        if self.header.initial_synced_len != 0
-            && let Some(tag) = tag_offset(before)
-        {
-            // The initial synced length does not show that this marker existed.
-            self.write(&[MARKER_TAG], tag)?;
-        }
         let spare_end = marker_offset(end) + SPARE_LEN;
         let preallocate_to = preallocate_to(end).max(spare_end).next_multiple_of(PAGE);
         zeros(written.max(self.len), preallocate_to)?;
-        if self.header.initial_synced_len == 0 {
-            self.end_initial_contents();
-        }
+        self.header.initial_synced_len = end;
         let header = self.header;
         let copy = header.encode();
         self.write(&copy, 0)?;
@@ -348,7 +251,6 @@ impl NewSegment {
             header,
             file: self.file,
             path: self.path,
-            end,
             preallocated_len: preallocate_to.max(self.len),
         })
     }

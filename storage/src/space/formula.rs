@@ -78,7 +78,7 @@ impl Options {
         let large_segment_size = self.large_segment_size.min(SEGMENT_SIZE_MAX);
         let mut sizing = Sizing::new(segment_size.next_multiple_of(PAGE), 0);
         let len_min = format.segment_len_min(state_len, large_segment_size);
-        sizing.set_len_min(len_min, format.rotation_lead(state_len, segment_size), 0);
+        sizing.set_len_min(len_min);
         let layout = Layout {
             segment_len: sizing.segment_len,
             state_len,

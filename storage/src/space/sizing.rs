@@ -26,10 +26,6 @@ const STEPS_PER_SEGMENT: u64 = 16;
 pub(crate) struct Sizing {
     segment_size: u64,
     pub(crate) segment_len: u64,
-    /// The room that is left for entries when a staged rotation starts; 0 if none is staged.
-    pub(crate) lead: u64,
-    /// The offset at which it starts.
-    pub(crate) lead_start: u64,
     /// The length of the batches in all earlier segments that this process has seen.
     sealed_len: u64,
     /// The position from which data counts toward the growth of files.
@@ -41,28 +37,15 @@ pub(crate) struct Sizing {
 impl Sizing {
     pub(crate) fn new(segment_size: u64, sealed_len: u64) -> Self {
         let segment_len = segment_size;
-        Self { segment_size, segment_len, lead_start: u64::MAX, sealed_len, ..Self::default() }
+        Self { segment_size, segment_len, sealed_len, ..Self::default() }
     }
 
-    /// Makes segments long enough to hold `len_min` bytes, and then the `lead` and their reserve.
-    /// `end` is the write offset.
-    pub(crate) fn set_len_min(&mut self, len_min: u64, lead: u64, end: u64) {
-        let mut len = self.len_for(len_min + lead);
-        if lead > 0 {
-            // If State shrinks late in a segment, the rotation must still find its lead.
-            len = len.max(self.len_for(end + lead).min(self.segment_len));
-        }
-        self.segment_len = len;
-        self.lead = lead;
-        let room = self.segment_len - reserve_of(self.segment_len);
-        self.lead_start = if lead == 0 { u64::MAX } else { room.saturating_sub(lead) };
-    }
-
-    /// The length of a segment that holds `data_len` bytes before its reserve.
-    fn len_for(&self, data_len: u64) -> u64 {
+    /// Makes segments long enough to hold `data_len` bytes before their reserve.
+    pub(crate) fn set_len_min(&mut self, data_len: u64) {
         let step = (self.segment_size / STEPS_PER_SEGMENT).next_multiple_of(PAGE);
         let len = data_len + reserve_of(data_len + data_len / 7);
-        if len <= self.segment_size { self.segment_size } else { len.next_multiple_of(step) }
+        self.segment_len =
+            if len <= self.segment_size { self.segment_size } else { len.next_multiple_of(step) };
     }
 
     pub(crate) const fn position(&self, written: u64) -> u64 {
@@ -119,25 +102,11 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_state_leaves_the_active_segment_its_lead_but_never_lengthens_it() {
-        for end in (0..250).step_by(7).map(|mib| mib * MIB) {
-            let mut sizing = Sizing::new(64 * MIB, 0);
-            sizing.set_len_min(224 * MIB, 28 * MIB, 0);
-            let (len, lead_start) = (sizing.segment_len, sizing.lead_start);
-            sizing.set_len_min(80 * MIB, 10 * MIB, end);
-            assert!(sizing.segment_len <= len && sizing.lead_start >= end.min(lead_start));
-            sizing.set_len_min(80 * MIB, 10 * MIB, 10 * MIB);
-            assert_eq!(sizing.segment_len, 92 * MIB);
-        }
-    }
-
-    #[test]
     fn a_segment_holds_its_minimum_before_the_reserve_and_stays_below_4_gib() {
         for segment_size in [32 << 10, 64 * MIB, 1024 * MIB] {
             let mut sizing = Sizing::new(segment_size, 0);
             for len_min in [0, 30 << 10, 5 * MIB, 224 * MIB, 8 * 448 * MIB, 0] {
-                sizing.set_len_min(len_min, (len_min / 8).min(256 * MIB), 0);
-                assert!(sizing.lead_start.saturating_add(PAGE) >= len_min);
+                sizing.set_len_min(len_min);
                 let len = sizing.segment_len;
                 assert!(len - reserve_of(len) + PAGE >= len_min, "{len} for {len_min}");
                 assert!((segment_size..4000 * MIB).contains(&len) && len.is_multiple_of(PAGE));

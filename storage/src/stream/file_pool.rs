@@ -54,8 +54,6 @@ pub(crate) struct FilePool {
     /// The file that the background worker is preparing. The worker does its I/O without a lock, so
     /// it must ask whether the file has been released meanwhile.
     pub(crate) partial: FileInUse,
-    /// Likewise, the file that a staged rotation is writing.
-    pub(crate) staged: FileInUse,
 }
 
 /// The name and a handle of a file that another thread writes without the writer lock, if any.
@@ -135,7 +133,6 @@ impl FilePool {
             ready: Vec::new(),
             waiting: Vec::new(),
             partial: FileInUse::default(),
-            staged: FileInUse::default(),
         }
     }
 
@@ -261,9 +258,7 @@ impl FilePool {
             empty(&*blank.file);
         }
         self.waiting.drain(..).for_each(|file| file.delete(&*self.fs, &self.options, Pace::AtOnce));
-        let had_partial = self.partial.release(&*self.fs);
-        let had_staged = self.staged.release(&*self.fs);
-        had_partial || had_staged || had_files
+        self.partial.release(&*self.fs) || had_files
     }
 
     /// Takes the oldest file that may be overwritten.

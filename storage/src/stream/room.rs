@@ -108,21 +108,9 @@ impl Stream {
         reserve_after(self.end_of(len), self.segment_len())
     }
 
-    /// Lengthens the segments, from the active one on, so that they hold `len_min` bytes before
-    /// the `lead` of a staged rotation.
-    pub(crate) fn set_segment_len_min(&mut self, len_min: u64, lead: u64) {
-        self.sizing.set_len_min(len_min, lead, self.offsets.end());
-    }
-
-    /// The room that is left for entries when a staged rotation starts; 0 if none is staged.
-    pub(crate) const fn rotation_lead(&self) -> u64 {
-        self.sizing.lead
-    }
-
-    /// Whether no more than that room is left.
-    #[inline(always)]
-    pub(crate) const fn is_in_rotation_lead(&self) -> bool {
-        self.offsets.end() >= self.sizing.lead_start
+    /// Lengthens the segments, from the active one on, so that they hold `len_min` bytes.
+    pub(crate) fn set_segment_len_min(&mut self, len_min: u64) {
+        self.sizing.set_len_min(len_min);
     }
 
     /// The bytes of batches and markers that the log had when it was opened, or has written since.
@@ -192,11 +180,6 @@ impl Stream {
     /// Whether syncs are currently so large that the next file is not zero-filled.
     pub(crate) fn has_large_syncs(&self) -> bool {
         self.sync_len(0) >= self.large_sync_len()
-    }
-
-    /// Whether syncs are so large that bandwidth matters more than latency, on any disk.
-    pub(crate) const fn has_bulk_writes(&self) -> bool {
-        self.mean_sync_len >= LARGE_SYNC_LEN
     }
 
     /// Whether the active segment is zero-filled, after `more` bytes are written.

@@ -39,8 +39,6 @@ pub(super) enum Step {
 pub(super) enum SegmentStep {
     /// The write window is full.
     Sync,
-    /// The write is ahead of the staged rotation.
-    Staging,
     /// This segment is full or unwritable. Each class has its own request, because a full disk
     /// allows only some of them.
     Rotation(SegmentId, SpaceClass),
@@ -95,8 +93,6 @@ impl PendingWrite<'_> {
         let situation = Situation {
             room,
             backlog: self.backlog(writer, request),
-            is_ahead_of_staging: self.rotation.is_ahead_of_staging(writer),
-            is_staging: writer.live_tail().is_some(),
             active: writer.stream.active().id(),
         };
         let admission = decide(request, situation);
@@ -185,10 +181,8 @@ impl PendingWrite<'_> {
                 // The answer would be the step that has just failed.
                 return Err(failure.error);
             }
-            // A staged rotation would have to copy the longer segment's tail.
-            let excess = history.excess().filter(|_| writer.live_tail().is_none());
             let Writer { space, stream, .. } = &mut *writer;
-            let mut claim = |stream: &mut Stream| match excess {
+            let mut claim = |stream: &mut Stream| match history.excess() {
                 Some(doublings) => space.claim_in_place(stream, request, doublings),
                 None => space.claim(stream, request, self.wait),
             };
@@ -409,36 +403,20 @@ pub(super) fn lock_for_rewrite(
     make_request: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
 ) -> Result<Option<MutexGuard<'_, Writer>>> {
     lock_when_admitted(rotation, Wait::Yes, make_request, |writer, step, _| match step {
-        Step::Segment(step) => step.unlock_and_run(rotation, writer),
+        Step::Segment(step) => {
+            drop(writer);
+            step.run(rotation)
+        }
         Step::Reclaim(step) => unreachable!("a rewrite waits for {step:?}"),
     })
 }
 
 impl SegmentStep {
-    /// Runs the step for a blocking write.
-    pub(super) fn unlock_and_run(
-        self,
-        rotation: &Rotation,
-        writer: MutexGuard<'_, Writer>,
-    ) -> Result<()> {
-        if self == Self::Staging {
-            // Another thread's step may admit the write long before it ends.
-            rotation.await_step(writer);
-            return Ok(());
-        }
-        drop(writer);
-        self.run(rotation)
-    }
-
     /// Runs the step on this thread, which must not hold the writer lock.
     pub(super) fn run(self, rotation: &Rotation) -> Result<()> {
         match self {
             // DURABILITY: the batches in the write window, which this acknowledges.
             Self::Sync => rotation.sync(),
-            Self::Staging => {
-                rotation.step_rotation();
-                Ok(())
-            }
             Self::Rotation(segment, class) => rotation.rotator().rotate_if_active(segment, class),
             Self::Extension(request) => {
                 rotation.core().with_space(|space, stream| space.extend_for(stream, request))

@@ -254,7 +254,10 @@ impl Wal {
     fn run_or_queue(&self, writer: MutexGuard<'_, Writer>, step: Step, wait: Wait) -> Result<()> {
         match step {
             _ if wait == Wait::No => Err(self.requests.queue(&writer, step)),
-            Step::Segment(step) => step.unlock_and_run(&self.rotation, writer),
+            Step::Segment(step) => {
+                drop(writer);
+                step.run(&self.rotation)
+            }
             Step::Reclaim(_) if wait == Wait::UnlessReclaiming => Err(Error::WouldBlock),
             Step::Reclaim(step) => {
                 drop(writer);

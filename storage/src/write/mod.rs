@@ -179,13 +179,15 @@ impl Wal {
         self.requests.stop_thread();
         self.scrub_wake.stop();
         let reclaimer = self.reclaimer();
-        self.rotation.shut_down(|writer| {
-            if let Err(e) = writer.stream.flush() {
-                tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
-            }
-            writer.stream.health.poison(CLOSED.to_owned());
-        });
-        drop(reclaimer);
+        // Wait for a running sync: if it fails, it creates a segment, and that must not happen
+        // after the directory lock is released.
+        let sync_guard = self.sync_lock();
+        let mut writer = self.writer();
+        if let Err(e) = writer.stream.flush() {
+            tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
+        }
+        writer.stream.health.poison(CLOSED.to_owned());
+        drop((writer, sync_guard, reclaimer));
         self.watermark.close();
         if !self.options.has_threads() {
             self.watermark.run_callbacks();

@@ -229,7 +229,7 @@ impl Preallocator {
             return None;
         }
         let size = stream.segment_len();
-        let room = size - stream.reserve() - stream.rotation_lead();
+        let room = size - stream.reserve();
         self.due_len = self.due_len.min(size);
         let start = room / 8 * FILL_START_EIGHTHS;
         let deadline = room / 16 * FILL_DEADLINE_SIXTEENTHS;
@@ -354,7 +354,7 @@ fn fill_active(core: &Core) -> Result<()> {
 }
 
 /// Keeps the active segment's zeros ahead of the writer during a long task.
-pub(super) fn zero_fill_active(core: &Core) {
+fn zero_fill_active(core: &Core) {
     core.report("zero-fill the active segment", fill_active(core));
 }
 

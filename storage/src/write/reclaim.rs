@@ -325,6 +325,7 @@ impl<'a> Reclaimer<'a> {
         if omitted.is(SyncPoint::Trim) || omitted.is(SyncPoint::TrimMarker) {
             writer.retention.prove(u64::MAX);
         }
+        let active = writer.stream.active().id();
         let unproven = writer.retention.unproven();
         let needs_marker = unproven.is_some_and(|seq| seq > writer.stream.offsets().marker_seq());
         drop(writer);
@@ -332,7 +333,7 @@ impl<'a> Reclaimer<'a> {
         let rotates = proof == Proof::Rotation || needs_marker && !self.core.write_marker()?;
         match (rotates, unproven) {
             (true, _) => {
-                self.rotation.rotate_in_steps(SpaceClass::Reclaim)?;
+                self.rotation.rotator().rotate_if_active(active, SpaceClass::Reclaim)?;
                 self.deleter.shorten_segments();
                 Ok(())
             }

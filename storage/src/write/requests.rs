@@ -133,9 +133,7 @@ impl Requests {
         for step in steps {
             match step {
                 // A failed sync halts the segment, and the next `try_write` asks for a rotation.
-                SegmentStep::Sync | SegmentStep::Staging => {
-                    synced = synced.and(step.run(&self.rotation))
-                }
+                SegmentStep::Sync => synced = synced.and(step.run(&self.rotation)),
                 SegmentStep::Rotation(_, class) => self.attempt(step, class),
                 SegmentStep::Extension(write) => self.attempt(step, write.class),
                 SegmentStep::DamageRecord => {
@@ -217,7 +215,7 @@ impl Pending {
             self.keep_longest_extension(new);
         }
         let class = match step {
-            SegmentStep::Sync | SegmentStep::Staging => return Error::WouldBlock,
+            SegmentStep::Sync => return Error::WouldBlock,
             SegmentStep::DamageRecord => {
                 return self.damage_failure.as_ref().map_or(Error::WouldBlock, Error::duplicate);
             }

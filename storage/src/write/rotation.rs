@@ -16,8 +16,7 @@
 //! Writes wait for a rotation, which takes at most three syncs unless the standby files grow. If they
 //! were buffered instead, a failed rotation would require encoding all of them again. To keep that
 //! pause short, a rotation updates only the groups that wrote in the tail. Any other group moves to
-//! the new segment on its next write, or when the background worker reaches it. If State is large,
-//! `staged` writes it while the writes continue.
+//! the new segment on its next write, or when the background worker reaches it.
 //!
 //! INVARIANT: a failure before the rename, or a rename that had no effect, leaves the old segment
 //! unchanged. Once a rename may have taken effect, the old segment is never written again.
@@ -27,7 +26,6 @@
 pub(super) mod create;
 mod damage;
 mod handover;
-mod staged;
 pub(crate) mod standby;
 mod sync;
 mod verify;
@@ -37,7 +35,6 @@ use std::sync::{Arc, MutexGuard};
 use self::{
     create::{CreatedSegment, SegmentFactory, SuccessorPlan},
     handover::{GroupHandover, Handover, replay_tail, state_row},
-    staged::Stager,
 };
 use crate::{
     batch::Format,
@@ -74,18 +71,11 @@ pub(crate) struct Rotation {
     deleter: Arc<Deleter>,
     indexes: Arc<IndexWriter>,
     presence: PresenceCheck,
-    stager: Stager,
 }
 
 impl Rotation {
     pub(super) fn new(core: Arc<Core>, deleter: Arc<Deleter>, indexes: Arc<IndexWriter>) -> Self {
-        Self {
-            core,
-            deleter,
-            indexes,
-            presence: PresenceCheck::default(),
-            stager: Stager::default(),
-        }
+        Self { core, deleter, indexes, presence: PresenceCheck::default() }
     }
 
     pub(super) fn core(&self) -> &Core {
@@ -305,7 +295,6 @@ impl<'a> Rotator<'a> {
             self.active().id()
         );
         let _io = core.read_shared.pending_io.begin(IoSlot::Writer);
-        self.writer.cancel_staging(core);
         self.delete_if_full();
         let Writer { space, stream, .. } = &mut *self.writer;
         let admitted = space.admit_new_file(stream, class);

@@ -1,7 +1,7 @@
 //! The background worker: runs the tasks that no caller should have to wait for.
 //!
 //! The worker runs in rounds, and tries each task once per round. The tasks sync ahead, write idle
-//! markers, stage rotations, maintain the ballast, preallocate files, write index files, look for
+//! markers, maintain the ballast, preallocate files, write index files, look for
 //! removed segments, release memory and reclaim space. One that fails does not stop the others.
 //!
 //! A blocking write never waits for a round, because it runs the steps that it needs itself.
@@ -17,7 +17,7 @@ use crate::{
     cpu::yielding,
     error::{Error, Result},
     maintenance::index_files::IndexWriter,
-    write::{Wal, preallocate::zero_fill_active, reclaim::Pacer},
+    write::{Wal, reclaim::Pacer},
 };
 
 /// How often the worker audits the files. It looks for segments that another program has removed,
@@ -26,9 +26,6 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest time that the worker sleeps between two rounds of its tasks.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-
-/// The steps of a staged rotation in one round.
-const ROUND_ROTATION_STEPS: u32 = 4;
 
 /// The batch cache is released once it has been neither written nor read for this long.
 const CACHE_IDLE_TIME: Duration = Duration::from_secs(2);
@@ -89,11 +86,6 @@ impl Worker {
             wal.report("write an idle marker", write_idle_marker(wal));
         }
         wal.indexes.finish_rotations();
-        if (0..ROUND_ROTATION_STEPS).all(|_| wal.rotation.step_rotation()) {
-            zero_fill_active(wal);
-            // Each write meanwhile has to be copied, so the other tasks wait.
-            return wal.worker_wake.now();
-        }
         let audits = now - self.audited_at >= AUDIT_INTERVAL;
         if audits {
             self.audited_at = now;
@@ -117,7 +109,6 @@ impl Worker {
             );
         }
         self.evict_batches(wal, now);
-        wal.rotation.release_staged_tails();
         wal.rotation.mark_damaged();
         wal.report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
     }

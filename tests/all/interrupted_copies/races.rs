@@ -25,7 +25,6 @@ fn options() -> Options {
     Options::new().segment_size(256 << 10).manual_worker(true)
 }
 
-/// Creates a store with enough groups to stage its rotations.
 fn create(disk: &SimFs) -> Groups {
     let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
     groups.add_all(1..=20).unwrap();
@@ -77,22 +76,17 @@ fn race_at_each_call(prepare: impl Fn() -> (SimFs, Race)) {
 }
 
 #[test]
-fn a_backup_is_complete_if_a_staged_rotation_ends_during_it() {
+fn a_backup_is_complete_if_a_rotation_moves_synced_batches_during_it() {
     race_at_each_call(|| {
         let disk = SimFs::new(1);
         let groups = create(&disk);
         let mut log = groups.get(KEY).unwrap();
-        let active = log.incarnation();
-        assert!(log.stage_rotation());
-        // A second batch would have to help with the rotation first.
+        // The batch reaches into the last block, so a failure moves all of it.
         log.append_commands(1, (0..ENTRY_COUNT).map(|_| vec![7; 1000])).unwrap();
         log.sync().unwrap();
-        assert_eq!(log.incarnation(), active, "the entries must be in the staged tail");
         let writers_disk = disk.clone();
         let race = move || {
-            while log.incarnation() == active {
-                log.stage_rotation();
-            }
+            log.rotate_after_failure().unwrap();
             shorten_sealed(&writers_disk);
             Some(groups)
         };

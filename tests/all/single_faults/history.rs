@@ -1,6 +1,6 @@
 //! Writes Raft histories, and models what each log has acknowledged.
 
-use std::{cell::OnceCell, collections::BTreeMap, io::Write, sync::Arc, time::Duration};
+use std::{cell::OnceCell, collections::BTreeMap, io::Write, sync::Arc};
 
 use bytes::Bytes;
 use hardlog::{
@@ -402,35 +402,25 @@ impl History {
         })
     }
 
-    /// A history of groups whose last two rotations are staged, with writes in their tails.
-    pub(super) fn generate_staged(seed: u64, keys: &[Key]) -> Self {
+    /// A history of groups whose last two rotations follow failures, and so copy batches.
+    pub(super) fn generate_with_copies(seed: u64, keys: &[Key]) -> Self {
         let options = options(Mode::of_seed(seed), 64 << 10);
-        let with_worker = options.clone().background(true).manual_worker(true);
         let mut rng = Rng::new(seed);
-        let history = Self::write_with(with_worker, Style::of_seed(seed), keys, |members| {
+        Self::write_with(options, Style::of_seed(seed), keys, |members| {
             seed_payloads(members, seed);
             for _ in 0..30 {
                 act(members, &mut rng);
             }
             for _ in 0..2 {
-                // A write can start a rotation too, or end it, or leave no room for it.
-                while !members[0].log.stage_rotation() {
+                for _ in 0..4 {
                     act(members, &mut rng);
                 }
-                let segment = members[0].log.incarnation();
-                while members[0].log.incarnation() == segment {
-                    act(members, &mut rng);
-                    if members[0].log.incarnation() == segment {
-                        members[0].log.stage_rotation();
-                    }
-                }
-                members[0].log.run_worker(Duration::ZERO);
+                members[0].log.rotate_after_failure().unwrap();
             }
             for _ in 0..rng.below(3) {
                 act(members, &mut rng);
             }
-        });
-        Self { options, ..history }
+        })
     }
 }
 

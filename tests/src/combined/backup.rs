@@ -1,7 +1,7 @@
 //! The step that backs up the running store, restores the backup and compares it with the history.
 //!
-//! The store keeps working during the backup. The disk may be full or fill up, a staged rotation
-//! may end, and the pin may be missing. A backup may then fail, but one that succeeds must hold
+//! The store keeps working during the backup. The disk may be full or fill up, a rotation may
+//! move synced batches, and the pin may be missing. A backup may then fail, but one that succeeds must hold
 //! everything that was durable when it started.
 
 use std::{
@@ -49,8 +49,8 @@ pub(super) struct EarlierBackup {
 struct Concurrency {
     /// The writer cannot see the backup.
     lacks_pin: bool,
-    /// The first step is to end the staged rotation that started before the backup.
-    is_staging: bool,
+    /// The first step is to move the last synced batch to a new segment.
+    moves_tail: bool,
     step_count: u32,
     /// After one of the steps, the disk had no room for a segment.
     was_full: bool,
@@ -79,12 +79,15 @@ impl World {
             let CopiedFile { dir, name, len, .. } = self.random.pick(files);
             fs.flip_bit(dir, &name, self.random.below(len), 0);
         }
-        let is_staging = !self.random.one_in(4) && self.write_staged_tail()?;
+        let moves_tail = self.random.one_in(2);
+        if moves_tail {
+            self.write_long_tail()?;
+        }
         let from = self.history.durable();
         let damage = self.disk.damage.clone();
         let target = SimFs::new(self.random.rng.next_u64());
-        let lacks_pin = self.random.one_in(if is_staging { 2 } else { 4 });
-        let mut during = Concurrency { lacks_pin, is_staging, ..Concurrency::default() };
+        let lacks_pin = self.random.one_in(if moves_tail { 2 } else { 4 });
+        let mut during = Concurrency { lacks_pin, moves_tail, ..Concurrency::default() };
         let result = self.interleave_backup(&target, earlier.as_ref(), &mut during)?;
         self.count("backups started");
         let is_pin_ignored = self.disk.capacity.is_some() || during.lacks_pin;
@@ -166,33 +169,25 @@ impl World {
         }
     }
 
-    /// Starts a staged rotation, and syncs a batch that it will have to copy. Returns false if the
-    /// store stages no rotations.
-    fn write_staged_tail(&mut self) -> Check<bool> {
-        if !self.config.has_worker || !self.store().default_log().stage_rotation() {
-            return Ok(false);
-        }
+    /// Syncs a batch that a rotation after a failure will have to copy.
+    fn write_long_tail(&mut self) -> Check {
         // A sealed segment keeps one page after its data, so a shorter tail is never cut off.
         let len = (12 << 10).min(self.store().default_log().batch_max() / 4 * 3);
         let key = self.random_key();
         let view = self.view(key);
         let entries = workload::entries(&mut self.random, &view, 1, len);
         self.write(key, vec![entries])?;
-        self.take(Step::Sync).map(|()| true)
+        self.take(Step::Sync)
     }
 
-    /// Ends the staged rotation, sometimes on a disk that fills up meanwhile. Often rotates again,
-    /// which lets the writer shorten the segment that the staged rotation has sealed.
-    fn end_staged_rotation(&mut self) -> Check {
-        let active = self.store().default_log().incarnation();
-        while self.store().default_log().incarnation() == active {
-            if self.random.one_in(24) {
-                self.take_free_space();
-            }
-            if !self.store().default_log().stage_rotation() {
-                break;
-            }
+    /// Rotates as after a failure, sometimes on a disk that has just filled up. Often rotates again,
+    /// which lets the writer shorten the failed segment.
+    fn move_tail(&mut self) -> Check {
+        if self.random.one_in(8) {
+            self.take_free_space();
         }
+        let result = self.store().log(None).rotate_after_failure();
+        self.accept("rotate", result)?;
         if !self.random.one_in(4) {
             let result = self.store().log(None).rotate_now();
             self.accept("rotate", result)?;
@@ -213,7 +208,7 @@ impl World {
     fn step_during_backup(&mut self, during: &mut Concurrency) -> Check {
         let active = self.store().default_log().incarnation();
         match self.random.pick(&self.features.steps) {
-            _ if std::mem::take(&mut during.is_staging) => self.end_staged_rotation()?,
+            _ if std::mem::take(&mut during.moves_tail) => self.move_tail()?,
             Step::FillDisk => self.take_free_space(),
             step if step.keeps_store_open() => self.take(step)?,
             _ => return Ok(()),

@@ -39,14 +39,6 @@ const LAST_BLOCK_MEMORY: u64 = PAGE / 88 * 3 * KIB;
 /// A burst grows the table of tags with a few long batches, and then changes it in many short ones.
 const BURST: [(usize, u64); 2] = [(5, 80), (60, 1)];
 
-/// The end of what `successor` repeats of `sealed`. A staged rotation puts its copies and their last
-/// marker after the initial synced length.
-fn copied_end(sealed: &evidence::Segment, successor: &evidence::Segment) -> u64 {
-    let last_seq = sealed.headers.iter().map(|batch| batch.seq).max().unwrap_or(0);
-    let copies = successor.headers.iter().filter(|batch| batch.seq <= last_seq);
-    copies.map(|batch| batch.end as u64).fold(successor.initial_synced_len, u64::max)
-}
-
 impl World {
     /// Checks the store's footprint if the disk is healthy, and restarts the store in any case.
     pub(super) fn measure(&mut self) -> Check {
@@ -110,7 +102,7 @@ impl World {
         let files = self.files(Dir::Root)?;
         for (age, segment) in sealed.iter().rev().enumerate() {
             let data = segment.headers.iter().map(|batch| batch.end as u64).max().unwrap_or(0);
-            let kept = if age == 0 { copied_end(segment, active) + self.reserve() } else { 0 };
+            let kept = if age == 0 { active.initial_synced_len + self.reserve() } else { 0 };
             let limit = (data + kept + 2 * PAGE) * 4 / 3;
             let file = files.iter().find(|file| file.name == segment.name);
             let len = file.map_or(0, |file| file.len);
@@ -201,10 +193,7 @@ impl World {
         let metadata = if self.as_groups { self.metadata_peak() } else { 0 };
         let for_batch = SEGMENT_OVERHEAD + metadata + self.features.batch_len_max() * 5 / 4;
         let for_batch = if self.features.batch_len_max() > size { for_batch } else { 0 };
-        // A staged rotation starts while there is still this much room.
-        let is_staged = self.as_groups && self.config.has_worker;
-        let lead = if is_staged { metadata.max(size / 16) } else { 0 };
-        let needed = (8 * metadata + lead).max(for_batch) * 8 / 7;
+        let needed = (8 * metadata).max(for_batch) * 8 / 7;
         if needed <= size { size } else { needed + size / 16 + PAGE }
     }
 

@@ -54,11 +54,10 @@ impl DecodedState {
     }
 }
 
-/// Encodes `rows` as batches whose headers the caller must still complete. `shared` ends State, so
-/// it is given only with the last rows.
+/// Encodes `rows` as batches whose headers the caller must still complete.
 pub(crate) fn encode<'a>(
     rows: impl IntoIterator<Item = StateRow<&'a LogState>>,
-    shared: Option<SharedState>,
+    shared: SharedState,
 ) -> Vec<Vec<u8>> {
     let mut rows = rows.into_iter().peekable();
     std::iter::from_fn(|| rows.peek().is_some().then(|| encode_batch(&mut rows, shared))).collect()
@@ -66,7 +65,7 @@ pub(crate) fn encode<'a>(
 
 fn encode_batch<'a>(
     rows: &mut Peekable<impl Iterator<Item = StateRow<&'a LogState>>>,
-    shared: Option<SharedState>,
+    shared: SharedState,
 ) -> Vec<u8> {
     let mut out = Encoder::with_capacity(BATCH_LEN + 512);
     let mut states = Vec::with_capacity(BATCH_LEN / 184 + 1);
@@ -80,9 +79,7 @@ fn encode_batch<'a>(
         len += 184 + state.slots.values().map(|slot| 24 + slot.value.len()).sum::<usize>();
         states.push(state);
     }
-    if let Some(shared) = shared
-        && rows.peek().is_none()
-    {
+    if rows.peek().is_none() {
         summary::encode_shared(&mut out, shared);
     }
     let slots = states.iter().flat_map(|state| state.slots.values());

@@ -10,13 +10,9 @@
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{GroupNumber, NewGroup, SharedState};
-use crate::{
-    batch::{
-        BATCH_HEADER_LEN, BatchHeader, DecodeError, GroupSection, GroupSections,
-        SECTION_HEADER_LEN, Section, encode::Encoder, hard_state::GroupHardState, kind,
-        section_writer::SectionWriter, state::LogState,
-    },
-    layout::SegmentId,
+use crate::batch::{
+    BatchHeader, DecodeError, GroupSection, GroupSections, Section, encode::Encoder,
+    hard_state::GroupHardState, kind, section_writer::SectionWriter, state::LogState,
 };
 
 /// The positions of the fields in the fixed part of a Summary section.
@@ -73,12 +69,6 @@ pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
     out.finish(slots.map(|(_, slot)| &*slot.value)).into_vec()
 }
 
-/// Replaces the oldest segment in a marker from [`encode`], before its header is completed.
-pub(crate) fn set_oldest_segment(marker: &mut [u8], oldest: SegmentId) {
-    let fixed = &mut marker[BATCH_HEADER_LEN + SECTION_HEADER_LEN..];
-    LE::write_u64(&mut fixed[field::OLDEST_SEGMENT], oldest);
-}
-
 /// Decodes a complete, verified marker.
 ///
 /// # Errors
@@ -130,12 +120,7 @@ pub(super) fn decode_shared(content: &[u8]) -> Option<SharedState> {
     (summary.since.is_none() && summary.writers.is_empty()).then_some(summary.shared)
 }
 
-pub(super) fn encode_fixed(
-    out: &mut Encoder,
-    since: Option<u64>,
-    shared: SharedState,
-    count: usize,
-) {
+fn encode_fixed(out: &mut Encoder, since: Option<u64>, shared: SharedState, count: usize) {
     out.section(kind::SUMMARY, FIXED_LEN + 8 * count);
     out.u64s([since.unwrap_or(0), shared.oldest_segment]);
     out.u32(shared.next_group);

@@ -216,37 +216,6 @@ fn rewritten_and_lost_entries_round_trip() {
     assert_eq!(payloads.collect::<Vec<_>>(), [&b"five"[..], b"six", b"four"]);
 }
 
-#[test]
-fn the_first_marker_has_the_bytes_of_a_marker_that_lists_all_groups() {
-    for count in 1..6 {
-        let states: Vec<_> = (0..count).map(|at| (3 * at, state(at, at as usize))).collect();
-        let shared = SharedState { next_group: 40, oldest_segment: 7 };
-        let mut marker = super::first_marker::FirstMarker::new(90, states.len(), shared.next_group);
-        for (number, state) in &states {
-            let (number, key) = (*number, u64::from(number * 5));
-            marker.add(&rows::StateRow {
-                number,
-                key,
-                last_write_seq: key,
-                corruption: None,
-                state,
-            });
-        }
-        let created = |(number, state): &(GroupNumber, LogState)| {
-            (*number, NewGroup { key: u64::from(number * 5), first: state.first })
-        };
-        let expected = summary::encode(&summary::MarkerSummary {
-            since: None,
-            shared,
-            writers: states.iter().map(|(number, _)| (*number, 90 - number * 5)).collect(),
-            created: states[1..].iter().map(created).collect(),
-            destroyed: Vec::new(),
-            hard_states: states.iter().map(|(number, state)| (*number, state)).collect(),
-        });
-        assert!(marker.finish(shared.oldest_segment) == expected, "{count} groups");
-    }
-}
-
 fn state(number: GroupNumber, slots: usize) -> LogState {
     let slot = |class| Slot { class, value: Bytes::from(vec![1; 4096]).into() };
     let slots = (0..slots as u64).map(|key| match key % 2 {
@@ -275,7 +244,7 @@ fn state_rows_round_trip_in_batches_of_bounded_length() {
         })
         .collect();
     let shared = SharedState { next_group: u32::MAX, oldest_segment: u64::MAX };
-    let mut batches = rows::encode(all.iter().cloned(), Some(shared));
+    let mut batches = rows::encode(all.iter().cloned(), shared);
     assert!(batches.iter().all(|batch| batch.len() < 192 << 10), "a State batch is too long");
     assert!(batches.len() <= 100, "{} batches", batches.len());
     let (mut found, mut shared_states) = (Vec::new(), Vec::new());
@@ -300,7 +269,7 @@ fn state_rows_round_trip_in_batches_of_bounded_length() {
         state: row.state.clone(),
     };
     assert_eq!(found, all.into_iter().map(owned).collect::<Vec<_>>());
-    assert!(rows::encode([], Some(shared)).is_empty());
+    assert!(rows::encode([], shared).is_empty());
 }
 
 fn summary_of(since: Option<u64>, states: &[(GroupNumber, LogState)]) -> MarkerSummary<&LogState> {

@@ -2,7 +2,7 @@
 //!
 //! A batch is emitted as soon as it is complete in the file, whether or not it is durable. When a
 //! successor appears, the current segment is read up to its sealed length and the dump continues in
-//! the successor. Batches that an open or a staged rotation copies from the end of the old segment
+//! the successor. Batches that an open or a rotation copies from the end of the old segment
 //! to the new one are therefore shown twice.
 //!
 //! A poll reads only valid batches. If one is missing before the sealed length, or if nothing

@@ -78,7 +78,7 @@ impl TestSegment {
                 corruption: None,
                 state: &segment.state,
             };
-            rows::encode([row], Some(segment.shared())).swap_remove(0)
+            rows::encode([row], segment.shared()).swap_remove(0)
         } else {
             encode_state(&segment.state)
         };
@@ -132,7 +132,7 @@ impl TestSegment {
         segment.header =
             SegmentHeader { id, salt, predecessor, format: Format::Groups, ..segment.header };
         segment.last_write_seqs = rows.iter().map(|row| (row.number, row.last_write_seq)).collect();
-        for state in rows::encode(rows.iter().cloned(), Some(shared)) {
+        for state in rows::encode(rows.iter().cloned(), shared) {
             segment.put(state, seq, false);
         }
         segment

@@ -40,8 +40,6 @@ pub(super) struct Situation {
     pub(super) room: Result<Room, Box<Obstacle>>,
     /// The reclamation that the throttle demands first.
     pub(super) backlog: Option<Backlog>,
-    pub(super) is_ahead_of_staging: bool,
-    pub(super) is_staging: bool,
     pub(super) active: SegmentId,
 }
 
@@ -86,12 +84,9 @@ pub(super) fn decide(request: SpaceRequest, now: Situation) -> Admission {
         return after_reclaiming(ReclaimStep::Backlog(backlog));
     }
     match now.room {
-        _ if now.is_ahead_of_staging => after(SegmentStep::Staging),
         Ok(Room::Here) => Admission::Write,
         Ok(Room::AfterSync) => after(SegmentStep::Sync),
         Ok(Room::AfterExtension(_)) => after(SegmentStep::Extension(request)),
-        // Another rotation would discard the State that the staged one has written.
-        Ok(Room::InSuccessor) if now.is_staging => after(SegmentStep::Staging),
         Ok(Room::InSuccessor) => after(SegmentStep::Rotation(now.active, request.class)),
         Ok(Room::AfterReclaim) => after_reclaiming(ReclaimStep::EndOfPass),
         Err(obstacle) => match *obstacle {

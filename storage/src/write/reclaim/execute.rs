@@ -166,12 +166,8 @@ impl Reclaimer<'_> {
         budget.len = budget.len.saturating_sub_unsigned(work);
     }
 
-    /// Seals the active segment or releases the dead ones. Returns whether the run continues. The
-    /// worker first runs its other tasks, which include the steps of a staged rotation.
+    /// Seals the active segment or releases the dead ones. Returns whether the run continues.
     fn rotate(&self, action: Action, runner: Runner) -> Result<bool> {
-        if runner == Runner::Worker && self.rotation.request_staging() {
-            return Ok(false);
-        }
         // A single log has already released the segments that a batch has emptied.
         let is_released = self.core.writer().retention.has_unproven_segments();
         let needs_marker = action == Action::Release && is_released;

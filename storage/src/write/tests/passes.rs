@@ -88,7 +88,10 @@ fn other_writes_leave_the_room_that_a_pass_has_found_for_a_write() {
     };
     let admitted = lock_when_admitted(&wal.rotation, Wait::Yes, request, |writer, step, _| {
         let step = match step {
-            AdmissionStep::Segment(step) => return step.unlock_and_run(&wal.rotation, writer),
+            AdmissionStep::Segment(step) => {
+                drop(writer);
+                return step.run(&wal.rotation);
+            }
             AdmissionStep::Reclaim(step) => step,
         };
         drop(writer);
