@@ -317,18 +317,18 @@ fn the_writer_of_a_sealed_segment_notices_the_loss_too() {
 }
 
 #[test]
-fn a_read_from_the_batch_cache_does_not_vouch_for_the_file() {
+fn a_read_from_memory_does_not_vouch_for_the_file() {
     let options = Options::new().segment_size(64 << 10).background(false);
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
     log.append_commands(1, [payload(1)]).unwrap();
     log.sync().unwrap();
     overwrite(&fs, 1, &payload(1), &payload(u64::MAX));
+    assert_eq!(log.at(1).unwrap().payload, payload(1), "the batch is in the ring");
     for id in 2..=300 {
         log.append_commands(1, [payload(id)]).unwrap();
     }
     log.sync().unwrap();
-    assert_eq!(log.at(1).unwrap().payload, payload(1), "the batch is cached");
     assert!(log.at(1).ok().is_none_or(|entry| entry.payload == payload(1)));
 }
 

@@ -61,6 +61,7 @@ mod fuzz;
 #[cfg(test)]
 mod group_crashes;
 #[cfg(test)]
+mod held_readers;
 mod housekeeping;
 #[cfg(test)]
 mod interactions;

@@ -1,10 +1,6 @@
 //! An encoded batch that references large payloads instead of copying them.
 //!
-//! `stream` writes the slices with one vectored write, and `read::batch_cache` keeps them for
-//! readers. A payload's memory can therefore outlive the caller's handle, and the cache limits the
-//! number of such payloads.
-
-use std::sync::Arc;
+//! `stream` writes the slices with one vectored write.
 
 use bytes::Bytes;
 
@@ -133,85 +129,6 @@ impl EncodedBatch {
         slices.push(&self.copied[from..]);
         write(&slices)
     }
-
-    /// Converts the first `len` bytes to the form that the batch cache stores.
-    #[inline(always)]
-    pub(crate) fn into_cached(mut self, len: usize) -> CachedBytes {
-        debug_assert!(len <= self.len, "cannot cache {len} bytes of a batch of {}", self.len);
-        if self.referenced.is_empty() {
-            self.copied.truncate(len);
-            // A marker in the same write grows the buffer by a page or more, but the cache accounts
-            // only for `len`. The spare capacity of a plain batch is not worth a reallocation.
-            if self.copied.capacity() > len + len / 4 + END_TRAILER_LEN {
-                self.copied.shrink_to_fit();
-            }
-            return CachedBytes::Contiguous(self.copied.into());
-        }
-        let copied = Bytes::from(self.copied);
-        let mut slices = Vec::with_capacity(2 * self.referenced.len() + 1);
-        let mut from = 0;
-        let mut left = len;
-        for (at, payload) in self.referenced {
-            left -= at - from + payload.len();
-            slices.extend([copied.slice(from..at), payload]);
-            from = at;
-        }
-        slices.push(copied.slice(from..from + left));
-        CachedBytes::Vectored(len, slices.into())
-    }
-}
-
-/// The in-memory copy of a written batch.
-#[derive(Clone, Debug)]
-pub(crate) enum CachedBytes {
-    Contiguous(Bytes),
-    /// The total length and the slices.
-    Vectored(usize, Arc<[Bytes]>),
-}
-
-impl CachedBytes {
-    pub(crate) const fn len(&self) -> usize {
-        match self {
-            Self::Contiguous(bytes) => bytes.len(),
-            Self::Vectored(len, _) => *len,
-        }
-    }
-
-    /// Returns the number of payloads that are referenced instead of copied.
-    pub(crate) fn referenced_count(&self) -> usize {
-        self.slices().len() / 2
-    }
-
-    /// Returns the first slice, which includes at least the header and the sections.
-    pub(crate) fn prefix(&self) -> Bytes {
-        self.slices()[0].clone()
-    }
-
-    /// Returns the `len` bytes at offset `from`, or `None` if no single slice contains them.
-    pub(crate) fn payload(&self, mut from: usize, len: usize) -> Option<Bytes> {
-        for slice in self.slices() {
-            if from.checked_add(len)? <= slice.len() {
-                return Some(slice.slice(from..from + len));
-            }
-            from = from.checked_sub(slice.len())?;
-        }
-        None
-    }
-
-    /// Returns the complete batch, including padding. This copies it unless it has only one slice.
-    pub(crate) fn contiguous(&self) -> Bytes {
-        match self.slices() {
-            [bytes] => bytes.clone(),
-            slices => slices.concat().into(),
-        }
-    }
-
-    fn slices(&self) -> &[Bytes] {
-        match self {
-            Self::Contiguous(bytes) => std::slice::from_ref(bytes),
-            Self::Vectored(_, slices) => slices,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -238,22 +155,6 @@ mod tests {
         assert_eq!(concatenated(&batch), copy);
         let payload = batch.referenced[0].1.as_ptr();
         assert_eq!(payload, large.as_ptr(), "not copied");
-
-        let cached = batch.into_cached(copy.len() - 3);
-        assert_eq!(cached.len(), copy.len() - 3);
-        assert_eq!(cached.prefix(), copy[..40]);
-        let mut from = 40;
-        for payload in [&large, &small, &large, &large] {
-            assert_eq!(cached.payload(from, payload.len()).unwrap(), payload, "{from}");
-            assert_eq!(cached.payload(from, payload.len() + LARGE_BATCH_LEN), None, "{from}");
-            from += payload.len();
-        }
-        assert_eq!(
-            cached.payload(40, LARGE_BATCH_LEN).unwrap().as_ptr(),
-            large.as_ptr(),
-            "not copied"
-        );
-        assert_eq!(cached.contiguous(), copy[..copy.len() - 3]);
     }
 
     #[test]
@@ -270,6 +171,5 @@ mod tests {
         let mut batch = EncodedBatch::from(vec![1, 2]);
         batch.payload(&Bytes::from_static(&[3]));
         assert_eq!(batch.with_slices(&[], |slices| slices.len()), 1);
-        assert_eq!(batch.into_cached(2).contiguous(), [1, 2][..]);
     }
 }

@@ -1,16 +1,7 @@
 //! Appends a batch or a marker to the active segment, and decides when writes wake the worker.
 
-use std::sync::Arc;
-
-use super::{Core, Writer};
-use crate::{
-    batch::vectored::EncodedBatch,
-    error::Result,
-    metrics,
-    read::batch_cache::{CachedBatch, UndoRecords},
-    segment::Segment,
-    stream::WrittenBatch,
-};
+use super::{Core, Writer, tail::TailBatch};
+use crate::{error::Result, metrics, stream::NewBatch};
 
 /// While there is space to zero-fill, the worker is woken this many times per segment, but after no
 /// fewer and no more written bytes than the limits below.
@@ -20,52 +11,7 @@ const FILL_STRIDE_MAX: u64 = 64 << 10;
 /// The worker is woken at least once per this many written bytes.
 const STRIDE: u64 = 1 << 20;
 
-/// A batch that has been admitted.
-pub(crate) struct NewBatch {
-    pub(crate) bytes: EncodedBatch,
-    pub(crate) marker: Option<Vec<u8>>,
-    /// Whether the marker is a periodic one, which a reader cannot infer from the batch.
-    pub(crate) needs_tag: bool,
-    /// Whether the disk should start to write it while the caller publishes it.
-    pub(crate) starts_writeback: bool,
-}
-
-/// A batch that has been written, but not published.
-pub(crate) struct Appended {
-    pub(crate) seq: u64,
-    pub(crate) offset: u64,
-    /// What it has displaced from the batch cache. Drop this after releasing the writer lock.
-    _evicted: Option<CachedBatch>,
-}
-
 impl Core {
-    /// Writes a batch of the application or of a rewrite, and keeps it in memory for readers and
-    /// for a successor. `undo` gets the active segment, and returns the records that revert the
-    /// batch. The caller publishes the groups' new versions before it releases the lock.
-    ///
-    /// # Errors
-    /// `Io`, `Full`: the batch may or may not be in the file, and the segment is now unwritable.
-    #[inline(always)]
-    pub(crate) fn append(
-        &self,
-        writer: &mut Writer,
-        batch: NewBatch,
-        undo: impl FnOnce(&Arc<Segment>) -> UndoRecords,
-    ) -> Result<Appended> {
-        let NewBatch { bytes, marker, needs_tag, starts_writeback } = batch;
-        let len = bytes.len();
-        let WrittenBatch { segment, offset, end, seq, bytes } =
-            writer.stream.append(bytes, marker, needs_tag)?;
-        if starts_writeback {
-            writer.stream.write_back_all();
-        }
-        let undo = undo(writer.stream.active());
-        let cached = CachedBatch { segment, offset, end, seq, bytes, undo, counted: 0 };
-        let evicted = self.read_shared.cache_batch(cached, &mut writer.stream);
-        metrics::batch_written(len);
-        Ok(Appended { seq, offset, _evicted: evicted })
-    }
-
     /// Writes a marker with the durable sequence number, without a sync. False if it does not fit.
     pub(crate) fn write_marker(&self) -> Result<bool> {
         // The segment may have to be extended for it.
@@ -74,6 +20,25 @@ impl Core {
 }
 
 impl Writer {
+    /// Writes a batch of the application or of a rewrite, and keeps it in memory for readers and for
+    /// a successor. Before it releases the lock, the caller updates each of the batch's groups, and
+    /// adds the record that reverts that to the tail.
+    ///
+    /// # Errors
+    /// `Io`, `Full`: the batch may or may not be in the file, and the segment is now unwritable.
+    #[inline(always)]
+    pub(crate) fn append(&mut self, batch: NewBatch) -> Result<TailBatch> {
+        let len = batch.bytes.len();
+        let std::ops::Range { start: offset, end } = self.stream.append(batch)?;
+        let appended = TailBatch { offset, end, seq: self.stream.offsets().seq() };
+        self.tail.push(appended);
+        if self.tail.memory_use() > self.stream.options.unsynced_memory_max() {
+            self.stream.require_sync();
+        }
+        metrics::batch_written(len);
+        Ok(appended)
+    }
+
     /// With `is_last`, no batch will follow the marker.
     pub(crate) fn write_marker(&mut self, is_last: bool) -> Result<bool> {
         let seq = self.stream.offsets().seq();

@@ -1,7 +1,7 @@
 //! The core of an open log: the stream, the groups, the writer and sync locks, and the watermark.
 //!
 //! ```text
-//!   Core::append ──one pwrite──▶ stream ──▶ batch cache
+//!   Core::append ──one pwrite──▶ stream ──▶ ring
 //!   Core::sync_active ──one fdatasync──▶ durable watermark
 //! ```
 //!
@@ -10,7 +10,7 @@
 //!
 //! A single log is a store with one group. [`Format`] describes what differs on disk.
 //!
-//! INVARIANT (lock order): the sync lock, the writer lock, then the batch cache or a published log.
+//! INVARIANT (lock order): the sync lock, the writer lock, then a ring or a published log.
 //! docs/architecture.md adds the locks of the jobs.
 
 pub(crate) mod append;
@@ -18,6 +18,7 @@ pub(crate) mod lock;
 pub(crate) mod registry;
 pub(crate) mod reserve;
 pub(crate) mod sync;
+pub(crate) mod tail;
 pub(crate) mod throttle;
 pub(crate) mod wake;
 mod writeback;
@@ -29,6 +30,7 @@ use self::{
     lock::{SlowWriter, WriterLock},
     registry::{GroupRegistry, Logs},
     reserve::SpaceReserve,
+    tail::Tail,
     throttle::Throttle,
     wake::Wake,
 };
@@ -42,10 +44,7 @@ use crate::{
     group::{GroupList, Version, retention::Retention},
     layout::SegmentId,
     options::Options,
-    read::{
-        batch_cache::BatchCache,
-        published::{PublishedLog, ReadShared},
-    },
+    read::published::{PublishedLog, ReadShared},
     segment::Segment,
     snapshot::SnapshotStore,
     stream::{Stream, file_pool::FilePool, health::Health, watermark::Watermark},
@@ -80,6 +79,7 @@ pub(crate) struct Core {
 pub(crate) struct Writer {
     pub(crate) stream: Stream,
     pub(crate) groups: GroupRegistry,
+    pub(crate) tail: Tail,
     pub(crate) retention: Retention,
     pub(crate) space: SpaceReserve,
     pub(crate) throttle: Throttle,
@@ -113,15 +113,15 @@ pub(crate) struct WalContents {
     pub(crate) codec: Codec,
     pub(crate) stream: Stream,
     pub(crate) groups: GroupList,
-    pub(crate) cache: BatchCache,
+    pub(crate) tail: Tail,
 }
 
 impl Core {
     pub(crate) fn new(fs: Arc<dyn Fs>, options: Options, contents: WalContents) -> Self {
-        let WalContents { log_id, codec, mut stream, groups, cache } = contents;
+        let WalContents { log_id, codec, mut stream, groups, tail } = contents;
         let snapshots =
             SnapshotStore::for_owner(Arc::clone(&fs), log_id, &options).with_codec(codec.clone());
-        let mut read_shared = ReadShared::new(fs.root().to_path_buf(), &options, cache, codec);
+        let mut read_shared = ReadShared::new(fs.root().to_path_buf(), &options, codec);
         read_shared.pending_io = Arc::clone(&stream.pending_io);
         let read_shared = Arc::new(read_shared);
         let worker_wake = Arc::default();
@@ -130,7 +130,7 @@ impl Core {
         let durable = stream.offsets().durable();
         let has_entries = |version: Arc<Version>| version.state.first < version.state.next;
         let has_entries = groups.logs().iter().map(|log| log.version()).any(has_entries);
-        let mut space = SpaceReserve::new(&fs, &options, &read_shared, &worker_wake, has_entries);
+        let mut space = SpaceReserve::new(&fs, &options, &worker_wake, has_entries);
         let state_lens = groups.logs().iter().map(|log| state_bytes_of(&log.version().state));
         let state_len: u64 = state_lens.sum();
         space.record_state_growth(&mut stream, state_len.cast_signed());
@@ -142,6 +142,7 @@ impl Core {
             last_written: stream.active().id(),
             stream,
             groups,
+            tail,
             space,
         };
         Self {

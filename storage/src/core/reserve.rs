@@ -52,7 +52,6 @@ pub(crate) struct SpaceReserve {
     fs: Arc<dyn Fs>,
     /// The file system's block size.
     block: u64,
-    read_shared: Arc<ReadShared>,
     worker_wake: Arc<Wake>,
     pub(crate) ballast: Ballast,
     /// Files for future segments. They are deleted first when the disk is full.
@@ -139,7 +138,6 @@ impl SpaceReserve {
     pub(crate) fn new(
         fs: &Arc<dyn Fs>,
         options: &Options,
-        read_shared: &Arc<ReadShared>,
         worker_wake: &Arc<Wake>,
         has_entries: bool,
     ) -> Self {
@@ -147,7 +145,6 @@ impl SpaceReserve {
         Self {
             fs: Arc::clone(fs),
             block,
-            read_shared: Arc::clone(read_shared),
             worker_wake: Arc::clone(worker_wake),
             ballast: Ballast::new(fs, base_len(options, block)),
             file_pool: FilePool::new(fs, options),

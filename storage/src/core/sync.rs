@@ -5,12 +5,11 @@
 
 use std::sync::MutexGuard;
 
-use super::{Core, Writer};
+use super::{Core, Writer, tail::Released};
 use crate::{
     error::{Error, Result},
     fs::SyncPoint,
     metrics,
-    read::batch_cache::{CachedBatch, UndoRecords},
     segment::Segment,
     stream::{Unwritable, offsets::SyncCoverage, stall::IoSlot},
 };
@@ -76,16 +75,15 @@ impl Core {
         Ok(SyncOutcome::Durable)
     }
 
-    /// Records a successful sync. Returns what the cache has evicted, which the caller
-    /// drops after releasing the lock.
+    /// Records a successful sync. The caller drops the result after releasing the lock.
     pub(crate) fn record_sync(
         &self,
         writer: &mut Writer,
         covered: SyncCoverage,
         on_release: impl FnOnce(&mut Writer),
-    ) -> Result<(Vec<CachedBatch>, Vec<UndoRecords>)> {
+    ) -> Result<Released> {
         writer.stream.synced(covered)?;
-        let evicted = self.read_shared.evict_after_sync(writer.stream.offsets().stable_end());
+        let evicted = writer.evict();
         self.watermark.advance(covered.seq);
         let proven = writer.stream.offsets().synced_marker_seq();
         if writer.retention.prove(proven) {

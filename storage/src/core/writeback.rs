@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::{Core, Writer};
 
 /// A rotation syncs this many bytes about as fast as none.
-const EARLY_SYNC_LEN_MIN: u64 = 2 << 20;
+const EARLY_SYNC_LEN_MIN: u64 = 1 << 20;
 
 impl Core {
     /// Wakes the request thread if writeback or a sync is due.
@@ -34,7 +34,7 @@ impl Core {
         segment.file.write_back(range.start, range.end - range.start);
     }
 
-    /// Whether unsynced batches fill half of the write window or all of the batch cache, and the active
+    /// Whether unsynced batches fill half of the write window or `recent_max`, and the active
     /// segment can still be synced. The limit falls toward the end of the segment, because writes
     /// wait for the sync that seals it.
     pub(crate) fn is_sync_due(&self, writer: &Writer) -> bool {

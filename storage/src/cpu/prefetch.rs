@@ -47,23 +47,6 @@ pub(crate) fn prefetch_slice<T>(items: &[T]) {
     }
 }
 
-/// Collects items whose making takes a lock, which would wait for the previous item's cache misses.
-#[inline(always)]
-pub(crate) fn collect_prefetched<T>(items: impl ExactSizeIterator<Item = T>) -> Vec<T> {
-    /// To make an item takes much less time than a group's other work.
-    const DISTANCE: usize = 3 * PREFETCH_DISTANCE;
-    let mut all = Vec::<T>::with_capacity(items.len());
-    prefetch_at(all.as_ptr().addr(), DISTANCE.min(items.len()).max(1) * size_of::<T>());
-    let mut ahead = all.as_ptr().wrapping_add(DISTANCE);
-    #[expect(clippy::manual_inspect, reason = "only `map` lets `extend` build the items in place")]
-    all.extend(items.map(|item| {
-        prefetch_at(ahead.addr(), size_of::<T>());
-        ahead = ahead.wrapping_add(1);
-        item
-    }));
-    all
-}
-
 #[cfg(target_arch = "x86_64")]
 #[expect(unsafe_code, reason = "the instruction has no safe wrapper; see the SAFETY comment")]
 #[inline(always)]

@@ -34,7 +34,6 @@ mod table;
 use std::{collections::BTreeMap, sync::Arc};
 
 pub(crate) use self::{
-    active_rows::IndexLifetime,
     row::{IndexRow, ROW_BYTES},
     table::Level,
 };
@@ -51,7 +50,7 @@ use crate::{
         table::{Item, Table},
     },
     layout::SegmentId,
-    segment::{Segment, header::SegmentHeader},
+    segment::{Segment, header::SegmentHeader, recent::ActiveSegment},
 };
 
 /// The term and tag of all entries from `first` up to the next run.
@@ -168,7 +167,7 @@ pub(crate) struct EntryIndex {
     /// The segment that receives new entries. In a multi-group store it may have been sealed since.
     /// The group switches to the current segment on its next write, or when the background worker
     /// visits it.
-    active: Arc<Segment>,
+    active: ActiveSegment,
     /// Rows of the live entries in the active segment.
     active_rows: ActiveRows,
     lowest_truncation: Option<Index>,
@@ -200,7 +199,7 @@ impl EntryIndex {
             runs: Table::default(),
             last_run: None,
             sealed: Table::default(),
-            active,
+            active: ActiveSegment::new(active),
             active_rows: ActiveRows::default(),
             lowest_truncation: None,
             row_due: false,
@@ -268,7 +267,7 @@ impl EntryIndex {
             }));
         }
         let (segment, sealed, live_end, found) = if self.in_active(index) {
-            (&self.active, false, next, self.active_rows.find(index))
+            (&*self.active, false, next, self.active_rows.find(index))
         } else {
             let Some(span) = self.sealed_span(index) else { return Ok(None) };
             let mut found = find(span.rows.rows()?, index);
@@ -358,21 +357,6 @@ impl EntryIndex {
         }
     }
 
-    /// Returns a handle that stays alive as long as this index or one of its clones.
-    pub(crate) fn lifetime(&self) -> IndexLifetime {
-        self.active_rows.lifetime()
-    }
-
-    /// Returns the memory that the changes since this index was cloned have copied. The original
-    /// keeps about as much memory alive that this index does not share.
-    pub(crate) const fn copied_bytes(&self) -> usize {
-        self.runs.copied_bytes()
-            + self.sealed.copied_bytes()
-            + self.active_rows.copied_bytes()
-            + self.refills.copied_bytes()
-            + self.rewritten.copied_bytes()
-    }
-
     /// Whether `segment` is the active one.
     #[inline(always)]
     pub(crate) fn is_active(&self, segment: &Arc<Segment>) -> bool {
@@ -381,7 +365,8 @@ impl EntryIndex {
 
     /// Seals the active segment and makes `successor` active.
     pub(crate) fn rotate(&mut self, next: Index, successor: Arc<Segment>) {
-        let segment = std::mem::replace(&mut self.active, successor);
+        let segment = Arc::clone(&self.active);
+        self.active = ActiveSegment::new(successor);
         debug_assert!(
             segment.id() < self.active.id(),
             "segment {} cannot succeed segment {}",

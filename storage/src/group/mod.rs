@@ -363,15 +363,6 @@ impl Version {
         self.seq = seq;
     }
 
-    /// Estimates the memory that this version adds to that of the previous one. All of its slots
-    /// count, because the next batch may replace them.
-    pub(crate) fn memory_use(&self) -> usize {
-        /// The reference counts and the allocator's overhead.
-        const OVERHEAD: usize = 32;
-        let slots = self.state.slots.bytes_replaced_by(&Slots::default());
-        OVERHEAD + size_of::<Self>() + self.index.copied_bytes() + slots
-    }
-
     /// Returns the index of the active segment, as if it were sealed now.
     pub(crate) fn active_index(&self) -> SegmentIndex {
         self.index.active_index(self.state.next)

@@ -1,7 +1,7 @@
 //! Records how to return a group's log to its version before a batch.
 //!
 //! A rotation after a failed write needs each group's log as of the point at which the segment is
-//! sealed, so the batch cache keeps an [`Undo`] for each group of each batch. Most batches only move
+//! sealed, so the writer keeps an [`Undo`] for each group of each batch. Most batches only move
 //! the end of a log. Their record is a few numbers, which lets the writer update the version in
 //! place instead of copying it.
 
@@ -42,8 +42,7 @@ impl Undo {
     #[inline(always)]
     pub(crate) fn of(before: &Arc<Version>, effect: &Effect) -> Self {
         let Version { state, index, seq } = &**before;
-        // The cache accounts for copied tables through the version that copied them.
-        if index.copied_bytes() > 0 || !effect.moves_only_the_end(index) {
+        if !effect.moves_only_the_end(index) {
             return Self::Version(Arc::clone(before));
         }
         Self::End(VersionEnd {
@@ -84,10 +83,14 @@ impl Undo {
 
     /// Estimates the memory of the record, including its place in a list.
     pub(crate) fn memory_use(&self) -> usize {
-        /// The group's number, with padding.
-        const NUMBER_LEN: usize = 8;
+        /// The numbers of the batch and of the group.
+        const NUMBER_LEN: usize = 16;
+        /// A version, and the nodes of its tables that the next one has copied.
+        const VERSION_LEN: usize = 3 << 10;
         let referenced = match self {
-            Self::Version(version) => version.memory_use(),
+            Self::Version(version) => {
+                VERSION_LEN + version.state.slots.bytes_replaced_by(&Slots::EMPTY)
+            }
             Self::End(end) => end.slot_bytes,
         };
         NUMBER_LEN + size_of::<Self>() + referenced

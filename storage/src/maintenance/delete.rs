@@ -148,8 +148,6 @@ impl Deleter {
         drop(writer);
         // A deletion during an unfinished rotation has left versions that refer to its segment.
         self.indexes.finish_rotations();
-        let versions = self.core.read_shared.recent().take_versions();
-        drop(versions);
         let is_read = || open.iter().any(|file| file.strong_count() > 0);
         if self.core.options.has_threads() {
             (0..CLOSE_WAITS)
@@ -246,19 +244,17 @@ impl Deleter {
         }
         // A failed check has poisoned the log, which reports it.
         self.check_oldest(&writer).ok()?;
-        let Writer { stream, retention, .. } = &mut *writer;
+        let Writer { stream, retention, tail, .. } = &mut *writer;
         // Space is freed only when a file is closed, so drop the versions that refer to the file.
         self.indexes.discard_before(retention.oldest());
-        self.core.read_shared.recent().release_before(retention.oldest());
-        let versions = (!self.indexes.has_unfinished_rotations())
-            .then(|| self.core.read_shared.recent().take_versions());
+        tail.release_before(retention.oldest());
         let segment = stream.pop_oldest();
         let len = segment.disk_len();
         let is_full = writer.space.is_full();
         let is_recycled =
             !is_full && segment.mark_unlinked().is_ok() && writer.file_pool().recycle(&segment);
         self.is_unlinking.store(true, Ordering::Release);
-        drop((io, writer, versions));
+        drop((io, writer));
         if is_recycled {
             self.record_unlinked(&segment);
         } else {

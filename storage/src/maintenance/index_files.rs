@@ -112,10 +112,6 @@ impl IndexWriter {
         }
     }
 
-    pub(crate) fn has_unfinished_rotations(&self) -> bool {
-        !lock(&self.queue).rotations.is_empty()
-    }
-
     /// Stops the worker at its next [`Self::finish_rotations`], until the result is dropped.
     #[cfg(test)]
     pub(crate) fn pause(&self) -> impl Sized {
@@ -133,10 +129,6 @@ impl IndexWriter {
         }
         let active = Arc::clone(writer.stream.active());
         drop(writer);
-        // Dropping the versions may close a deleted file, which is slow, so do it after the batch
-        // cache's lock is released.
-        let versions = self.core.read_shared.recent().take_versions();
-        drop(versions);
         for rotation in rotations {
             rotation.finish(&active, self);
         }

@@ -61,7 +61,7 @@ pub(super) fn commit(
     options: Options,
     found: Diagnosis,
 ) -> Result<(Wal, RecoveryReport)> {
-    let Diagnosis { codec, sealed, inventory, next_group, cache, faulty, mut report, .. } = found;
+    let Diagnosis { codec, sealed, inventory, next_group, tail, faulty, mut report, .. } = found;
     if found.seals_all {
         let newest = &found.newest.segment;
         let file = fs.open(Dir::Root, &segment_name(newest.id()), Access::ReadWrite);
@@ -75,7 +75,7 @@ pub(super) fn commit(
     // This also drops the reference to the newest segment. The open may remove that segment and
     // need its space at once.
     let groups = found.newest.into_group_list(next_group);
-    let contents = WalContents { log_id: report.log_id, codec, stream, groups, cache };
+    let contents = WalContents { log_id: report.log_id, codec, stream, groups, tail };
     let wal = Wal::new(fs, options, contents);
     for ChainSegment { segment, scanned, .. } in sealed {
         if let Some(groups) = scanned {

@@ -39,10 +39,8 @@ use std::{any::Any, collections::BTreeSet, sync::Arc, time::Instant};
 
 use crate::{
     assess::{effect::tail_loss, records::losses_in},
-    batch::{
-        groups::{GroupNumber, corruption::CorruptGroups},
-        vectored::CachedBytes,
-    },
+    batch::groups::{GroupNumber, corruption::CorruptGroups},
+    core::tail::{Tail, TailBatch},
     directory::{Inventory, is_backup_copy, is_log, lock, occupied},
     entry::LogId,
     envelope::Codec,
@@ -62,18 +60,21 @@ use crate::{
         replay::ReplayState,
         report::RecoveryReport,
         sealed::{Chain, ChainSegment, load_chain},
-        tail::{Tail, read_again},
+        tail::{FoundTail, read_again},
     },
     options::{OnDamage, Options},
-    read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
     segment::{
         file::SegmentFile,
+        recent::Ring,
         scan::BufferedReader,
         segment_path,
         verdict::{Row, Verdict},
         walk::WalkEnd,
     },
-    stream::{ballast::Ballast, offsets::WriteOffsets},
+    stream::{
+        ballast::Ballast,
+        offsets::{DurablePoint, WriteOffsets},
+    },
     write::{
         Wal,
         rotation::{replace_max, standby::ENTRIES_DIVISOR},
@@ -224,7 +225,7 @@ struct Diagnosis {
     /// The end of valid data in the newest segment, and of the batches that need no copy.
     offsets: WriteOffsets,
     /// The last batches of the newest segment, which the successor may have to copy.
-    cache: BatchCache,
+    tail: Tail,
     /// The newest segment is small and ends cleanly, so its successor replaces it.
     replaces_tail: bool,
     /// The successor copies no batch, so the newest segment must be synced.
@@ -324,7 +325,7 @@ struct TailPlan {
     seals_all: bool,
     /// The position of the record at whose end the segment can be sealed.
     proven: usize,
-    /// All batches are cached, and not only the unproven ones.
+    /// All batches are kept in memory, and not only the unproven ones.
     is_loaded: bool,
 }
 
@@ -375,7 +376,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         && outline.ending.verdict == Verdict::CleanEnd;
     let base_pos = if is_loaded { 0 } else { proven };
     let proven_end = outline.batches.kept[proven - outline.batches.released_count].end;
-    let tail = Tail::new(if is_small { 0 } else { proven_end }, fs.block());
+    let tail = FoundTail::new(if is_small { 0 } else { proven_end }, fs.block());
     let (base, tail) = replay_all(&mut newest, &outline, (&found, is_unread), (base_pos, tail))?;
     apply_ending(&mut newest, &outline, is_restored)?;
     newest.inherit_losses(&options.open_arguments.inherited_losses);
@@ -388,12 +389,13 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let faulty = damage.suspects(&chain, on_damage)?;
     let quarantined = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
     let sealed = chain.segments;
+    let tail = tail.finish(base, is_loaded);
     let mut durable = base;
-    let mut unproven = tail.len();
+    let mut unproven = tail.batches().count();
     if is_loaded {
         let after = outline.batches.kept.iter().skip(proven + 1 - outline.batches.released_count);
         unproven = after.filter(|item| item.changes.is_some()).count();
-        if !is_small && let Some(last) = tail.iter().rev().nth(unproven) {
+        if !is_small && let Some(last) = tail.batches().rev().nth(unproven) {
             durable = DurablePoint { end: last.end, seq: last.seq };
         }
     }
@@ -406,7 +408,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         newest,
         next_group: header.recorded(outline.hard_states.shared).map(|shared| shared.next_group),
         offsets: write_offsets(fs, header.id, &outline, durable)?,
-        cache: BatchCache::new(header.id, base, tail, is_loaded),
+        tail,
         replaces_tail,
         seals_all,
         on_damage,
@@ -479,12 +481,13 @@ fn replay_all(
     replayed: &mut ReplayState,
     outline: &SegmentOutline,
     (file, is_unread): (&SegmentFile, bool),
-    (base_pos, mut tail): (usize, Tail),
-) -> Result<(DurablePoint, Vec<CachedBatch>)> {
+    (base_pos, mut tail): (usize, FoundTail),
+) -> Result<(DurablePoint, FoundTail)> {
     let newest_segment = Arc::clone(&replayed.segment);
     let mut position = if is_unread { 0 } else { outline.batches.released_count };
     let mut base = DurablePoint { end: outline.ending.valid_end, seq: 0 };
     let mut source = BufferedReader::new(&*newest_segment.file, outline.ending.valid_end);
+    let mut ring = None;
     let mut replay = |item: &BatchRecord| {
         let BatchRecord { offset, end, seq, .. } = *item;
         position += 1;
@@ -492,27 +495,22 @@ fn replay_all(
             base = DurablePoint { end, seq };
             return replayed.replay(item);
         }
-        if item.changes.is_none() {
-            return Ok(());
+        if item.changes.is_some() {
+            tail.push(TailBatch { offset, end, seq }, replayed.versions_before(item));
+            replayed.replay(item)?;
+            let bytes = read_again(&mut source, file, outline, item)?;
+            ring.get_or_insert(Ring::at(offset)).push(offset, &bytes);
+        } else if let Some(ring) = ring.as_mut().filter(|_| item.marker) {
+            // A read can search past a marker that is missing.
+            ring.push(offset, &read_again(&mut source, file, outline, item).unwrap_or_default());
         }
-        let undo = replayed.versions_before(item);
-        replayed.replay(item)?;
-        let bytes = CachedBytes::Contiguous(read_again(&mut source, file, outline, item)?);
-        tail.push(CachedBatch {
-            segment: newest_segment.id(),
-            offset,
-            end,
-            seq,
-            bytes,
-            undo,
-            counted: 0,
-        });
         Ok(())
     };
     if is_unread {
         outline.read_released(file, None, &mut replay)?;
     }
     outline.batches.kept.iter().try_for_each(replay)?;
+    newest_segment.set_recent(ring.unwrap_or(Ring::at(outline.ending.valid_end)));
     for version in replayed.versions() {
         let first = version.state.first;
         let next = version.state.next;
@@ -521,7 +519,7 @@ fn replay_all(
             version.state.last = version.index.id(next - 1);
         }
     }
-    Ok((base, tail.batches))
+    Ok((base, tail))
 }
 
 fn report_of(

@@ -23,12 +23,10 @@ use crate::{
     group::{
         GroupEntry, GroupList, Version,
         index::{SegmentIndex, rewritten::SegmentRelease},
-        undo::Undo,
     },
     hard_state::data_loss::InheritedLoss,
     layout::SegmentId,
     open::{batch_list::BatchRecord, index_builders::IndexBuilders, outline::SegmentOutline},
-    read::batch_cache::UndoRecords,
     segment::Segment,
 };
 
@@ -101,20 +99,20 @@ impl ReplayState {
     }
 
     /// Returns the current versions of the logs that a batch is about to change.
-    pub(crate) fn versions_before(&self, item: &BatchRecord) -> UndoRecords {
-        let mut replaced = UndoRecords::default();
+    pub(crate) fn versions_before(&self, item: &BatchRecord) -> Vec<(GroupNumber, Version)> {
+        let mut replaced = Vec::new();
         for group in item.changes.iter().flat_map(GroupChanges::per_group) {
             let empty =
                 |created: &NewGroup| Version::empty(created.first, Arc::clone(&self.segment));
             let created = || group.created.as_deref().map(empty);
             if let Some(version) = self.get(group.number).cloned().or_else(created) {
-                replaced.push((group.number, Undo::Version(Arc::new(version))));
+                replaced.push((group.number, version));
             }
         }
         if let Some(GroupChanges::Rewritten(all)) = &item.changes {
             for number in all.iter().map(RewriteRecord::number) {
                 if let Some(version) = self.get(number) {
-                    replaced.push((number, Undo::Version(Arc::new(version.clone()))));
+                    replaced.push((number, version.clone()));
                 }
             }
         }

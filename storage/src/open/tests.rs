@@ -270,9 +270,11 @@ fn a_loaded_segment_keeps_few_versions() {
     }
     log.close().unwrap();
     fs.names(Dir::Tmp).iter().for_each(|name| fs.remove_file(Dir::Tmp, name));
-    let (_, batches) = super::diagnose(&on(&fs), &options()).unwrap().cache.all(u64::MAX).unwrap();
-    assert_eq!((batches.len(), batches[0].undo.len()), (256, 1));
-    assert!(batches[1..250].iter().all(|batch| batch.undo.is_empty()));
+    let tail = super::diagnose(&on(&fs), &options()).unwrap().tail;
+    let (_, batches) = tail.all(u64::MAX).unwrap();
+    let kept: Vec<_> = tail.records_after(0).map(|record| record.seq).collect();
+    assert_eq!((batches.len(), kept[0]), (256, batches[0].seq));
+    assert!(kept[1] >= batches[250].seq, "{kept:?}");
     for _ in 0..2 {
         let (log, _) = Log::open_on(on(&fs), options()).unwrap();
         assert_eq!(log.meta(20).unwrap(), vec![u8::MAX; 3000]);

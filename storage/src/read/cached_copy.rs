@@ -40,7 +40,7 @@ impl PublishedLog {
         let mut read = || {
             if let Some((segment, offset)) = version.index.refill_location(index) {
                 let Some(segment) = segment.reopen_cached(fs)? else { return Ok(None) };
-                let payload = self.find_refill(version, &segment, offset, index)?;
+                let payload = self.find_refill(&segment, offset, index)?;
                 return self.read_from_batch(&segment, payload, last);
             }
             let location =

@@ -15,7 +15,6 @@ use crate::{
         crc,
         packed::{InBlock, LastBlock},
         stored::{StoredEntry, plain_checksum},
-        vectored::CachedBytes,
     },
     entry::{Entry, EntryId, Index},
     error::Result,
@@ -24,7 +23,6 @@ use crate::{
         index::{RowBounds, RowLocation},
     },
     read::{
-        batch_cache::CachedBatch,
         header_cache::{ParsedHeader, RowKey, RunPosition},
         lookup::{PayloadRef, Region, RunLocation},
         published::PublishedLog,
@@ -60,8 +58,6 @@ pub(super) struct RunCursor {
     start: u64,
     /// Whether payloads are copied, because `payloads` consists mostly of unrelated data.
     pub(super) copies: bool,
-    /// The batch, if `payloads` is its first slice in the batch cache.
-    cached: Option<CachedBytes>,
     last_block: LastBlock,
 }
 
@@ -84,7 +80,6 @@ impl RunCursor {
             verified: 0,
             start: 0,
             copies: false,
-            cached: None,
             last_block: LastBlock::default(),
         }
     }
@@ -99,12 +94,6 @@ impl RunCursor {
         let position = *header.runs_from(index)?.first()?;
         let cursor = Self::new(location, header.region.clone(), payloads, position);
         Some(Self { header: Some(header), ..cursor })
-    }
-
-    /// Takes the payloads from the batch cache. `footprint` is that of the group's entries.
-    pub(super) fn with_cached(self, batch: &CachedBatch, footprint: usize) -> Self {
-        let footprint = self.header.as_ref().map_or(footprint, |header| header.footprint);
-        Self { copies: batch.bytes.len() > footprint, cached: Some(batch.bytes.clone()), ..self }
     }
 
     /// Returns the length of a read that probably covers the header of the group's next batch.
@@ -149,7 +138,7 @@ impl RunCursor {
     /// entry before `end`, and exceeds `max` bytes only for a single entry.
     #[inline]
     pub(super) fn missing_piece(&self, index: Index, end: Index, max: u64) -> Option<Range<u64>> {
-        let header = self.header.as_ref().filter(|_| self.cached.is_none())?;
+        let header = self.header.as_ref()?;
         let first = self.start_of(index)?..self.table_entry(index)?.0;
         let (stored, _) = self.stored_range(first.clone())?;
         if first.is_empty() || self.payloads.get(&stored).is_some() {
@@ -222,7 +211,7 @@ impl RunCursor {
     #[inline(always)]
     fn is_batch_verified(&self) -> bool {
         let batch = self.position.batch;
-        self.cached.is_some() || self.segment.verify_in_memory(batch, || self.payloads.tail(batch))
+        self.segment.verify_in_memory(batch, || self.payloads.tail(batch))
     }
 
     /// Verifies the payloads of `index` and a few following entries, stopping before `end`.
@@ -268,22 +257,18 @@ impl RunCursor {
         Some(Entry { id: EntryId { index, ..self.position.first }, payload })
     }
 
-    /// Returns the location of the payload of `index`, and the payload itself if it is cached. With
-    /// `uses_region`, the payload is also taken from the last read.
+    /// Returns the location of the payload of `index`. With `uses_region`, the payload itself is
+    /// taken from the last read if that has it.
     pub(super) fn payload(&self, index: Index, uses_region: bool) -> Option<PayloadRef> {
         let start = self.start_of(index)?;
         let (end, crc) = self.table_entry(index)?;
         let id = EntryId { index, ..self.position.first };
         let (range, in_block) = self.stored_range(start..end)?;
-        let from = self.in_payloads(range.start);
-        let len = usize::try_from(range.end - range.start).ok()?;
-        let bytes = self.cached.as_ref().and_then(|it| it.payload(from, len));
         let checksum = plain_checksum(crc, self.checksum_field(index)?);
         let batch = self.position.batch;
-        let is_cached = bytes.is_some();
+        let (is_cached, bytes) = (false, None);
         let payload = PayloadRef { id, batch, is_cached, range, in_block, crc, checksum, bytes };
-        let in_region = uses_region && payload.bytes.is_none();
-        let payload = if in_region { payload.in_region(&self.payloads) } else { payload };
+        let payload = if uses_region { payload.in_region(&self.payloads) } else { payload };
         Some(payload.copied_if(self.copies))
     }
 
@@ -338,17 +323,8 @@ impl PublishedLog {
         index: Index,
     ) -> Option<RunCursor> {
         let header = self.shared.headers.get(RowKey::new(self.number, location), index)?;
-        let segment = location.segment;
-        let offset = header.region.base;
-        let cursor = |bytes, base| {
-            let payloads = self.region(segment, bytes, base);
-            RunCursor::in_large_batch(location, Arc::clone(&header), payloads, index)
-        };
-        // The file may not contain a batch that is in the batch cache.
-        let cached = self.shared.recent().find(segment.id(), offset..offset + 1, u64::MAX, |it| {
-            Some(cursor(it.bytes.prefix(), offset)?.with_cached(it, header.footprint))
-        });
-        cached.or_else(|| cursor(segment.mapped().cloned().unwrap_or_default(), 0))
+        let map = location.segment.mapped().cloned().unwrap_or_default();
+        RunCursor::in_large_batch(location, header, self.region(location.segment, map, 0), index)
     }
 
     /// Locates `index` without I/O, if its batch is rejected and the header of that is cached. Each

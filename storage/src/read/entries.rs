@@ -98,12 +98,6 @@ impl Entries {
     }
 
     fn handle_error(&self, e: Error) -> Result<StoredEntry> {
-        // The cursor may have read ahead into a torn write, whose batch is intact in the cache.
-        if matches!(e, Error::Corrupt(_))
-            && let Ok(stored) = self.published.try_read(&self.version, self.next)
-        {
-            return Ok(stored);
-        }
         self.published.handle_read_error(&self.version, self.next, e)
     }
 
@@ -231,12 +225,8 @@ impl Entries {
     fn locate_in_memory(&self, location: &RowLocation<'_>, index: Index) -> Option<RunCursor> {
         let published = &self.published;
         published.cursor_with_cached_header(location, index).or_else(|| {
-            published.in_memory(location, index, self.version.seq, |region, run, batch| {
-                let cursor = published.cursor(location, (region, run), index, false);
-                match batch {
-                    Some(batch) => cursor.with_cached(batch, run.footprint()),
-                    None => cursor,
-                }
+            published.in_map(location, index, |region, run| {
+                published.cursor(location, (region, run), index, false)
             })
         })
     }

@@ -1,6 +1,6 @@
 //! Reads a single entry and verifies its checksum.
 //!
-//! The payload comes from a memory map, the batch cache or a positioned read. `faulty` handles
+//! The payload comes from a memory map or a positioned read. `faulty` handles
 //! failed reads, and the iterator in `entries` shares the functions that read from disk.
 
 use std::{ops::Range, sync::Arc};
@@ -21,7 +21,6 @@ use crate::{
         index::{RowLocation, read_len::footprint},
     },
     read::{
-        batch_cache::CachedBatch,
         location_cache::CachedLocation,
         lookup::{Lookup, PayloadRef, Region, RunLocation},
         published::PublishedLog,
@@ -44,15 +43,6 @@ impl PayloadRef {
     /// Attaches the payload if `region` contains it.
     pub(super) fn in_region(self, region: &Region) -> Self {
         Self { bytes: region.get(&self.range).map(|bytes| region.bytes.slice_ref(bytes)), ..self }
-    }
-
-    /// Attaches the payload from the cached batch that contains it.
-    fn in_batch(self, batch: &CachedBatch) -> Self {
-        let at = |offset: u64| usize::try_from(offset - batch.offset).unwrap_or(usize::MAX);
-        let from = at(self.range.start);
-        let to = at(self.range.end);
-        let bytes = batch.bytes.payload(from, to - from);
-        Self { is_cached: bytes.is_some(), bytes, ..self }
     }
 
     /// Copies the payload if `is_wasteful`, which means that its buffer consists mostly of other
@@ -133,26 +123,17 @@ impl PublishedLog {
     /// Like [`Self::read`], but does not decode the entry, and does not record or retry a failure.
     pub(super) fn try_read(&self, version: &Version, index: Index) -> Result<StoredEntry> {
         if let Some((segment, offset)) = version.index.refill_location(index) {
-            return self.read_payload(segment, self.find_refill(version, segment, offset, index)?);
+            return self.read_payload(segment, self.find_refill(segment, offset, index)?);
         }
         let location = self.locate(version, index)?;
         if let Some(payload) = self.in_rejected_batch(&location, index) {
             return self.read_payload(location.segment, payload);
         }
-        let in_memory = self.in_memory(&location, index, version.seq, |region, run, batch| {
-            // A batch in the cache says nothing about the bytes in the file.
-            if batch.is_none() || location.segment.verified.contains(run.batch) {
-                self.cache_locations(region, &location, run, index);
-            }
-            let payload = run.payload(index);
-            match batch {
-                Some(batch) => {
-                    payload.in_batch(batch).copied_if(batch.bytes.len() > run.footprint())
-                }
-                None => payload.in_region(region),
-            }
+        let in_map = self.in_map(&location, index, |region, run| {
+            self.cache_locations(region, &location, run, index);
+            run.payload(index).in_region(region)
         });
-        let payload = match in_memory {
+        let payload = match in_map {
             Some(payload) => payload,
             None => {
                 // One read for small batches, two for large ones.
@@ -186,7 +167,7 @@ impl PublishedLog {
         index: Index,
     ) -> Result<(&'a Segment, PayloadRef)> {
         if let Some((segment, offset)) = version.index.refill_location(index) {
-            return Ok((segment, self.find_refill(version, segment, offset, index)?));
+            return Ok((segment, self.find_refill(segment, offset, index)?));
         }
         let location = self.locate(version, index)?;
         if let Some(payload) = self.in_rejected_batch(&location, index) {
@@ -230,29 +211,16 @@ impl PublishedLog {
         Some(location)
     }
 
-    /// Searches the segment's memory map and then the batch cache for the run that contains
-    /// `index`. Passes it to `take`, with its batch if it was found in the cache.
-    pub(super) fn in_memory<T>(
+    /// Searches the segment's memory map for the run that contains `index`, and passes it to `take`.
+    pub(super) fn in_map<T>(
         &self,
         location: &RowLocation<'_>,
         index: Index,
-        seq: u64,
-        take: impl Fn(&Region, &RunLocation<'_>, Option<&CachedBatch>) -> T,
+        take: impl Fn(&Region, &RunLocation<'_>) -> T,
     ) -> Option<T> {
-        let segment = location.segment;
-        let bounds = location.bounds();
-        if let Some(map) = segment.mapped() {
-            let region = self.region(segment, map.clone(), 0);
-            if let Some(run) = region.find_complete(location.row.offset.into(), index, bounds) {
-                return Some(take(&region, &run, None));
-            }
-        }
-        // The search needs only the batch headers, so large payloads are not copied.
-        self.shared.recent().find_in_row(location, seq, |batch| {
-            let region = self.region(segment, batch.bytes.prefix(), batch.offset);
-            let Lookup::Run(run) = region.find(batch.offset, index, bounds) else { return None };
-            Some(take(&region, &run, Some(batch)))
-        })
+        let region = self.region(location.segment, location.segment.mapped()?.clone(), 0);
+        let run = region.find_complete(location.row.offset.into(), index, location.bounds())?;
+        Some(take(&region, &run))
     }
 
     /// Reads a row from disk until it finds the run that contains `index`, and passes it to `take`.
@@ -392,7 +360,7 @@ impl PublishedLog {
         let max = usize::try_from(max).unwrap_or(usize::MAX).max(STRIDE);
         let left = usize::try_from(segment.readable_len(base)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; len.min(max).min(left)];
-        let read = read_full(&*segment.file, &mut bytes, base)
+        let read = read_full(&segment.contents(), &mut bytes, base)
             .map_err(|e| Error::io("read", &segment.path, e))?;
         bytes.truncate(read);
         Ok(self.region(segment, bytes.into(), base))
@@ -449,21 +417,11 @@ impl PublishedLog {
     /// Finds the payload that refills `index` in the batch at `offset`.
     pub(super) fn find_refill(
         &self,
-        version: &Version,
         segment: &Segment,
         offset: u32,
         index: Index,
     ) -> Result<PayloadRef> {
         let offset = u64::from(offset);
-        // The batch may not have been written to the file yet.
-        let cached =
-            self.shared.recent().find(segment.id(), offset..offset + 1, version.seq, |batch| {
-                let region = self.region(segment, batch.bytes.prefix(), offset);
-                Some(region.find_refill(offset, index)?.in_batch(batch))
-            });
-        if let Some(payload) = cached {
-            return Ok(payload);
-        }
         let region = self.read_sections(segment, offset)?;
         segment.verify_in_memory(offset, || &region.bytes);
         let payload = region.find_refill(offset, index).map(|payload| payload.in_region(&region));

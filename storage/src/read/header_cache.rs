@@ -6,8 +6,6 @@
 //! Iterators and `LogReader::at` use the cache. The reads that decide whether an entry is faulty
 //! only add to it, because they must see what the file holds, unless the batch is rejected anyway.
 //!
-//! The cache's lock may be taken under that of the batch cache, and no lock is taken under it.
-//!
 //! INVARIANT: a cached header never goes stale, because a batch is never overwritten while it can
 //! be read, and segment IDs are never reused. Payloads are still verified on every read.
 
@@ -24,7 +22,7 @@ use bytes::Bytes;
 use crate::{
     batch::{groups::GroupNumber, replaced::exclude_replaced},
     entry::{EntryId, Index},
-    group::index::{RowLocation, read_len::footprint},
+    group::index::RowLocation,
     layout::SegmentId,
     read::lookup::{Region, RunLocation},
 };
@@ -86,27 +84,20 @@ pub(super) struct ParsedHeader {
     pub(super) region: Region,
     /// In index order, without the entries that the batch itself has replaced.
     runs: Vec<RunPosition>,
-    /// The [`footprint`] of the runs.
-    pub(super) footprint: usize,
 }
 
 impl ParsedHeader {
     /// Parses the batch in which a search of `region` has found the run `found`.
     fn new(region: &Region, found: &RunLocation<'_>) -> Self {
-        let mut runs: Vec<RunPosition> = Vec::new();
-        let mut total = 0_usize;
-        for run in region.runs_beside(found) {
-            runs.push(RunPosition::of(&run, found.batch));
-            let appended = run.run.appended();
-            total = total.saturating_add(footprint(appended.count, appended.bytes));
-        }
+        let runs = region.runs_beside(found).map(|run| RunPosition::of(&run, found.batch));
+        let mut runs: Vec<_> = runs.collect();
         exclude_replaced(runs.iter_mut().map(|run| (run.first.index, &mut run.next)));
         runs.retain(|run| run.first.index < run.next);
         // The copy does not keep the payloads around it alive.
         let range = found.batch..found.batch + found.header_len as u64;
         let bytes = Bytes::copy_from_slice(region.get(&range).unwrap_or_default());
         let region = Region { bytes, base: found.batch, ..region.clone() };
-        Self { region, runs, footprint: total }
+        Self { region, runs }
     }
 
     /// Returns the runs from the one that contains `index`, or `None` if none does.

@@ -16,9 +16,9 @@ use crate::{
         lone::LoneEntry,
         packed::{Block, Blocks},
         stored::{StoredEntry, plain_checksum},
-        vectored::CachedBytes,
     },
     entry::Entry,
+    fs::File,
     group::{Version, index::RowLocation},
     read::{neighbor_cache::Neighbors, published::PublishedLog},
     segment::Segment,
@@ -42,10 +42,7 @@ impl PublishedLog {
     ) -> Option<StoredEntry> {
         let lone = location.lone()?;
         let offset = location.row.offset.into();
-        if !location.segment.verified.contains(offset)
-            && self.batch_at(location).cached.is_none()
-            && !location.segment.verify_batch(offset).ok()?
-        {
+        if !location.segment.verify_batch(offset).ok()? {
             return None;
         }
         let (payload, payload_crc) = if lone.plain().is_empty() {
@@ -53,7 +50,7 @@ impl PublishedLog {
         } else if lone.has_blocks() {
             self.read_from_block(location, lone)?
         } else {
-            let batch = self.batch_at(location);
+            let batch = BatchBytes::at(location);
             if location.segment.header.recycled {
                 batch.prefix(BATCH_HEADER_LEN)?;
             }
@@ -71,7 +68,7 @@ impl PublishedLog {
         if let Some(found) = cache.get(key, lone) {
             return Some(found);
         }
-        let batch = self.batch_at(location);
+        let batch = BatchBytes::at(location);
         let plain = lone.plain();
         let block = batch.block_of(lone)?;
         let extent = block.locate(plain.clone());
@@ -85,27 +82,19 @@ impl PublishedLog {
         cache.insert(key, Neighbors { block, start: plain.end, bytes });
         Some((payload, payload_crc))
     }
-
-    fn batch_at<'a>(&self, location: &RowLocation<'a>) -> BatchBytes<'a> {
-        let segment = location.segment;
-        let offset = u64::from(location.row.offset);
-        // The file may not contain a batch that is in the batch cache.
-        let cached = self
-            .shared
-            .recent()
-            .find(segment.id(), offset..offset + 1, u64::MAX, |it| Some(it.bytes.clone()));
-        BatchBytes { segment, offset, cached }
-    }
 }
 
-/// The bytes of one batch, from the batch cache, a memory map or the file.
+/// The bytes of one batch, from a memory map or a read.
 struct BatchBytes<'a> {
     segment: &'a Segment,
     offset: u64,
-    cached: Option<CachedBytes>,
 }
 
-impl BatchBytes<'_> {
+impl<'a> BatchBytes<'a> {
+    fn at(location: &RowLocation<'a>) -> Self {
+        Self { segment: location.segment, offset: location.row.offset.into() }
+    }
+
     /// Returns the bytes in `range` if they match their CRC.
     fn verified(&self, range: Range<usize>, stored_crc: u32) -> Option<Bytes> {
         Some(self.get(range).filter(|bytes| crc::hash(bytes) == stored_crc)?.into_owned().into())
@@ -127,14 +116,11 @@ impl BatchBytes<'_> {
     /// Returns a `range` of the batch that is no longer than a block.
     fn get(&self, range: Range<usize>) -> Option<Cow<'_, [u8]>> {
         let len = Some(range.len()).filter(|&len| len <= LONE_BLOCK_LEN_MAX)?;
-        if let Some(cached) = &self.cached {
-            return Some(cached.payload(range.start, len)?.to_vec().into());
-        }
         let start = self.offset + range.start as u64;
         if let Some(map) = self.segment.mapped() {
             return Some(map.get(usize::try_from(start).ok()?..)?.get(..len)?.into());
         }
         let mut bytes = vec![0; len];
-        (self.segment.file.read_at(&mut bytes, start).ok()? == len).then(|| bytes.into())
+        (self.segment.contents().read_at(&mut bytes, start).ok()? == len).then(|| bytes.into())
     }
 }

@@ -334,7 +334,7 @@ pub(crate) struct PayloadRef {
     pub(crate) id: EntryId,
     /// The offset of its batch.
     pub(crate) batch: u64,
-    /// Whether `bytes` are from the batch cache. The file may not have the batch then.
+    /// Whether `bytes` are from the ring, and so need no digest.
     pub(crate) is_cached: bool,
     pub(crate) range: Range<u64>,
     /// Set if `range` is a compressed block that contains the payload.

@@ -1,19 +1,18 @@
 //! The read path, which runs concurrently with the writer.
 //!
-//! Recent batches come from the batch cache and older ones from positioned reads. With
+//! Recent batches come from the active segment's ring, and older ones from positioned reads. With
 //! `ReadMode::Mapped`, a sealed segment is memory-mapped once the scrubber has read all of it.
 //! `group::index` finds the file range of an entry, `lookup` finds the entry in that range, and
 //! `fetch` or a `cursor` reads it. In a compressed or encrypted directory, `decode` then restores
 //! the payload from its envelope.
 //!
 //! INVARIANT: the payload checksum is verified on every read, whatever the source of the bytes.
-//! Unless that is the batch cache, the digest of the batch has passed too (`segment::verified`).
+//! The digest of the batch has passed too (`segment::verified`).
 //!
 //! INVARIANT: each call and each iterator reads a single published version, so it never mixes
 //! entries from before and after a truncation. The bytes of a version never change on disk, and its
 //! files stay readable.
 
-pub(crate) mod batch_cache;
 pub(crate) mod block_shares;
 pub(crate) mod cached_copy;
 mod cursor;

@@ -1,8 +1,7 @@
 //! The state that the writer publishes to readers. Each group has its own current version. All
 //! groups in a directory share the caches.
 //!
-//! INVARIANT (lock order): the writer lock first, then either the batch cache or a version lock.
-//! The last two are never held together.
+//! INVARIANT (lock order): the writer lock first, then a version lock.
 //!
 //! INVARIANT: a version that refers to the active segment changes only under the writer lock. An
 //! older one can be advanced to that segment under its own lock, so a writer advances it first.
@@ -28,24 +27,19 @@ use crate::{
     group::{GroupEntry, Version},
     options::{OnDamage, Options},
     read::{
-        batch_cache::{BatchCache, CachedBatch, UndoRecords},
         faulty::{FaultyEntries, segments::DamagedSegments},
         header_cache::HeaderCache,
         location_cache::LocationCache,
         neighbor_cache::NeighborCache,
     },
     segment::Segment,
-    stream::{Stream, stall::PendingIo},
+    stream::stall::PendingIo,
 };
 
-/// Between syncs, the batch cache may exceed `recent_max` by that limit divided by this number.
-pub(crate) const CACHE_EXCESS_DIVISOR: u64 = 16;
-/// What an idle log keeps in the batch cache, so that a small active segment can still be replaced.
-const IDLE_CACHE_MAX: u64 = 256 << 10;
-/// The header cache is limited to `recent_max` divided by this number.
+/// The header cache is limited to the memory for unsynced batches divided by this number.
 const HEADER_CACHE_DIVISOR: u64 = 4;
-/// The neighbor cache is limited to the memory for unsynced batches divided by this number. It fills
-/// during a restart, when there are few of those.
+/// The neighbor cache is limited in the same way. It fills during a restart, when there are few of
+/// those batches.
 const NEIGHBOR_CACHE_DIVISOR: u64 = 2;
 
 /// The read state shared by all logs in a directory.
@@ -54,9 +48,6 @@ pub(crate) struct ReadShared {
     /// Path of the directory, for error messages.
     pub(super) root: PathBuf,
     pub(super) on_damage: OnDamage,
-    recent_max: u64,
-    unsynced_memory_max: u64,
-    recent: Mutex<BatchCache>,
     locations: LocationCache,
     pub(super) headers: HeaderCache,
     pub(crate) neighbors: NeighborCache,
@@ -68,21 +59,17 @@ pub(crate) struct ReadShared {
 }
 
 impl ReadShared {
-    pub(crate) fn new(root: PathBuf, options: &Options, recent: BatchCache, codec: Codec) -> Self {
-        let Options { on_damage, recent_max, .. } = *options;
+    pub(crate) fn new(root: PathBuf, options: &Options, codec: Codec) -> Self {
+        let cache_max = options.unsynced_memory_max();
         let pending_io = Arc::new(PendingIo::new());
-        let recent = Mutex::new(recent);
         let failed_groups = Mutex::default();
         let damaged_segments = DamagedSegments::default();
         Self {
             root,
-            on_damage,
-            recent_max,
-            unsynced_memory_max: options.unsynced_memory_max(),
-            recent,
-            locations: LocationCache::new(usize::try_from(recent_max / 2).unwrap_or(usize::MAX)),
-            headers: HeaderCache::new(recent_max / HEADER_CACHE_DIVISOR),
-            neighbors: NeighborCache::new(options.unsynced_memory_max() / NEIGHBOR_CACHE_DIVISOR),
+            on_damage: options.on_damage,
+            locations: LocationCache::new(usize::try_from(cache_max / 2).unwrap_or(usize::MAX)),
+            headers: HeaderCache::new(cache_max / HEADER_CACHE_DIVISOR),
+            neighbors: NeighborCache::new(cache_max / NEIGHBOR_CACHE_DIVISOR),
             pending_io,
             codec,
             failed_groups,
@@ -94,76 +81,16 @@ impl ReadShared {
         self.failed_groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn recent(&self) -> MutexGuard<'_, BatchCache> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Makes the reads of a sealed segment go to the device, so that no cached copy hides damage.
     pub(crate) fn bypass_caches(&self, segment: &Segment) {
         segment.bypass_cache();
-        let evicted = self.recent().evict_sealed(segment.id());
-        drop(evicted);
-        self.headers.clear();
-        self.neighbors.clear();
+        self.clear_caches();
     }
 
-    /// Empties the caches, so that reads go to disk.
-    #[cfg(test)]
+    /// Empties the caches.
     pub(crate) fn clear_caches(&self) {
-        self.recent().clear();
         self.headers.clear();
         self.neighbors.clear();
-    }
-
-    /// Makes the last batch of `stream` readable. The caller publishes the new versions afterwards.
-    ///
-    /// If the cache is over its limit, this evicts a batch that a failed writeback can no longer
-    /// corrupt and returns it, so that the caller can drop it outside of any lock. If there is no
-    /// such batch, the next write has to wait for a sync.
-    #[inline(always)]
-    pub(crate) fn cache_batch(
-        &self,
-        mut batch: CachedBatch,
-        stream: &mut Stream,
-    ) -> Option<CachedBatch> {
-        let stable_end = stream.offsets().stable_end();
-        let mut recent = self.recent();
-        if batch.bytes.referenced_count() > 0 {
-            recent.limit_references(&mut batch, stable_end);
-        }
-        recent.push(batch);
-        if !recent.is_over(self.recent_max) {
-            return None;
-        }
-        // A write normally evicts one batch, and the next sync evicts the remaining excess. Evict
-        // more now only if the cache exceeds its limit by more than 1/16.
-        drop(recent.evict(
-            self.recent_max.saturating_add(self.recent_max / CACHE_EXCESS_DIVISOR),
-            stable_end,
-        ));
-        let evicted = recent.evict_one(self.recent_max, stable_end);
-        if evicted.is_none() && recent.is_over(self.unsynced_memory_max) {
-            stream.require_sync();
-        }
-        evicted
-    }
-
-    /// Evicts the oldest batches over the size limit that end at or before `stable_end`. The caller
-    /// should drop them outside of any lock.
-    pub(crate) fn evict(&self, stable_end: u64) -> Vec<CachedBatch> {
-        self.recent().evict(self.recent_max, stable_end)
-    }
-
-    /// Like [`Self::evict`], and also takes the undo records that are no longer needed.
-    pub(crate) fn evict_after_sync(&self, stable_end: u64) -> (Vec<CachedBatch>, Vec<UndoRecords>) {
-        let mut recent = self.recent();
-        let undo = recent.take_stable_undo(stable_end);
-        (recent.evict(self.recent_max, stable_end), undo)
-    }
-
-    /// Like [`Self::evict`], but keeps only the few newest batches of an idle log.
-    pub(crate) fn release_cache(&self, stable_end: u64) -> Vec<CachedBatch> {
-        self.recent().evict(self.recent_max.min(IDLE_CACHE_MAX), stable_end)
     }
 }
 
@@ -240,12 +167,15 @@ impl PublishedLog {
         self.newest.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the current version, after copying it if anyone else holds it. The caller holds the
-    /// writer lock.
+    /// Advances the current version to the `active` segment, and lets `change` apply a batch to it.
+    /// The caller holds the writer lock.
     #[inline(always)]
-    pub(crate) fn update(&self, change: impl FnOnce(&mut Version)) {
+    pub(crate) fn update(&self, active: &Arc<Segment>, change: impl FnOnce(&mut Arc<Version>)) {
         let mut newest = self.newest_mut();
-        change(Arc::make_mut(&mut newest));
+        if !newest.is_active(active) {
+            Arc::make_mut(&mut newest).rotate(active);
+        }
+        change(&mut newest);
         self.seq.store(newest.seq, Ordering::Relaxed);
         self.record_address(&newest);
     }
@@ -267,18 +197,6 @@ impl PublishedLog {
     pub(crate) fn prefetch_version(&self) {
         prefetch_shared_at(self.address.load(Ordering::Relaxed), size_of::<Version>());
         Slots::prefetch(self.slots_address.load(Ordering::Relaxed));
-    }
-
-    /// Borrows the current version, after making `active` its active segment if that is older.
-    #[inline(always)]
-    pub(crate) fn newest_in(&self, active: &Arc<Segment>) -> RwLockReadGuard<'_, Arc<Version>> {
-        let newest = self.newest();
-        if newest.is_active(active) {
-            return newest;
-        }
-        drop(newest);
-        self.advance_to(active);
-        self.newest()
     }
 
     /// Makes `active` the active segment of the current version, if that is older.

@@ -1,4 +1,4 @@
-//! Reads from the batch cache alone, for a thread that must not wait for the disk.
+//! Reads from the active segment's ring alone, for a thread that must not wait for the disk.
 //!
 //! INVARIANT: nothing here reads a file or a memory map. Whatever is unusual about an entry is left
 //! to an ordinary read, which diagnoses it.
@@ -6,7 +6,10 @@
 use std::ops::Range;
 
 use super::{
-    LogReader, check_in_range, cursor::RunCursor, lookup::Lookup, published::PublishedLog,
+    LogReader, PROBE_LEN, check_in_range,
+    cursor::RunCursor,
+    lookup::{Lookup, PayloadRef},
+    published::PublishedLog,
 };
 use crate::{
     entry::{Entry, Index},
@@ -34,7 +37,11 @@ impl LogReader {
                 cursor = log.recent_cursor(&version, index);
             }
             let run = cursor.as_mut()?;
-            let payload = run.payload(index, true).filter(|payload| payload.bytes.is_some())?;
+            let payload = run.payload(index, true)?;
+            let len = usize::try_from(payload.range.end - payload.range.start).ok()?;
+            let read = || run.segment.recent(payload.range.start, len).map(Into::into);
+            let bytes = Some(payload.bytes.clone().or_else(read)?);
+            let payload = PayloadRef { bytes, is_cached: true, ..payload };
             // After an error, the caller falls back to an ordinary read, which reports it.
             let stored = run.read(log, payload).ok()?;
             let entry = match &mut decoder {
@@ -53,7 +60,7 @@ impl LogReader {
 }
 
 impl PublishedLog {
-    /// Returns a cursor at `index` if its batch is cached and in the active segment.
+    /// Returns a cursor at `index` if its batch is in the ring.
     fn recent_cursor(&self, version: &Version, index: Index) -> Option<RunCursor> {
         check_in_range(version, index).ok()?;
         // The index rows of a sealed segment may have to be loaded, and the segment may be mapped.
@@ -61,14 +68,28 @@ impl PublishedLog {
             return None;
         }
         let location = self.locate(version, index).ok().filter(|location| !location.sealed)?;
-        self.shared.recent().find_in_row(&location, version.seq, |batch| {
-            let region = self.region(location.segment, batch.bytes.prefix(), batch.offset);
-            let Lookup::Run(run) = region.find(batch.offset, index, location.bounds()) else {
-                return None;
-            };
-            let cursor = self.cursor(&location, (&region, &run), index, false);
-            Some(cursor.with_cached(batch, run.footprint()))
-        })
+        let (segment, mut offset) = (location.segment, u64::from(location.row.offset));
+        if !segment.is_recent(offset) {
+            return None;
+        }
+        if let Some(cursor) = self.cursor_with_cached_header(&location, index) {
+            return Some(cursor);
+        }
+        let mut len = location.probe_len(PROBE_LEN);
+        loop {
+            let region = self.region(segment, segment.recent(offset, len)?.into(), offset);
+            match region.find(offset, index, location.bounds()) {
+                Lookup::Run(run) => {
+                    let mut cursor = self.cursor(&location, (&region, &run), index, false);
+                    cursor.copies = region.bytes.len() > run.footprint();
+                    return Some(cursor);
+                }
+                Lookup::NeedMore { offset: at, len: needed } if at > offset || needed > len => {
+                    (offset, len) = (at, needed);
+                }
+                _ => return None,
+            }
+        }
     }
 }
 

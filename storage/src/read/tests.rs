@@ -233,7 +233,7 @@ fn entries_after_a_corrupt_marker_are_readable() {
 }
 
 #[test]
-fn large_cached_payloads_are_returned_without_a_copy() {
+fn large_payloads_are_read_from_memory_and_their_buffers_are_not_kept() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = Log::create(dir.path().join("log"), Options::new().background(false)).unwrap();
     let lens = [10, 50_000, 0, 20, 50_000, 50_000, 30, 50_000];
@@ -244,10 +244,8 @@ fn large_cached_payloads_are_returned_without_a_copy() {
     let by_iterator: Vec<Entry> = log.entries(1..9, u64::MAX).map(Result::unwrap).collect();
     for found in [by_index, by_iterator] {
         assert_eq!(found, entries);
-        for (found, entry) in found.iter().zip(&entries).filter(|(e, _)| e.payload.len() > 100) {
-            assert_eq!(found.payload.as_ptr(), entry.payload.as_ptr(), "entry {}", entry.index());
-        }
     }
+    assert!(entries.iter().all(|entry| entry.payload.is_empty() || entry.payload.is_unique()));
 }
 
 #[test]

@@ -25,7 +25,6 @@ use crate::{
     options::{OnDamage, Options},
     read::{
         LogReader,
-        batch_cache::{BatchCache, DurablePoint},
         published::{PublishedLog, ReadShared},
     },
     segment::{Segment, file::SegmentFile},
@@ -74,18 +73,14 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Assessment, options: &Options) -> Resu
         }
     }
     let newest_segment = open_segment(store.newest().header.id)?;
-    let newest_id = newest_segment.id();
     let index = EntryIndex::from_salvaged(readable_rows, term_runs, refills, newest_segment);
     let mut state = ledger.state.clone();
     state.hard_state.commit = store.group0().safe_commit();
     let version = Arc::new(Version { state, index, seq: store.last_seq });
-    // Nothing is written to this log, so the batch cache stays empty and reads use the files.
-    let base = DurablePoint { end: 0, seq: 0 };
-    let empty_cache = BatchCache::new(newest_id, base, Vec::new(), false);
     let options = options.clone().on_damage(OnDamage::Faulty);
     let root = fs.root().to_path_buf();
     let codec = store.codec.clone();
-    let shared = Arc::new(ReadShared::new(root, &options, empty_cache, codec));
+    let shared = Arc::new(ReadShared::new(root, &options, codec));
     let group = GroupEntry { number: 0, key: 0, corruption: None, version };
     Ok(LogReader { published: Arc::new(PublishedLog::new(group, shared)) })
 }

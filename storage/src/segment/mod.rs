@@ -26,6 +26,7 @@ pub(crate) mod header;
 pub(crate) mod length;
 pub(crate) mod lone;
 mod read_ahead;
+pub(crate) mod recent;
 pub(crate) mod scan;
 mod unreadable;
 pub(crate) mod verdict;
@@ -37,8 +38,8 @@ use std::{
     io::{ErrorKind, IoSlice},
     path::PathBuf,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -50,8 +51,8 @@ use crate::{
     fs::{Access, Dir, File, Fs, write_full},
     layout::{SegmentId, segment_name},
     segment::{
-        build::BlankFile, header::SegmentHeader, read_ahead::ScatteredReads, scan::ReadContext,
-        verified::VerifiedBatches,
+        build::BlankFile, header::SegmentHeader, read_ahead::ScatteredReads, recent::Ring,
+        scan::ReadContext, verified::VerifiedBatches,
     },
 };
 
@@ -88,8 +89,9 @@ pub(crate) struct Segment {
     /// Whether reads must go to the device, and so may not use `map`.
     bypasses_cache: AtomicBool,
     scattered_reads: ScatteredReads,
-    /// See [`Self::readable_len`].
-    written_len: AtomicU64,
+    ring: RwLock<Ring>,
+    /// The number of [`recent::ActiveSegment`]s.
+    active_count: AtomicUsize,
     pub(crate) verified: VerifiedBatches,
     /// Whether this process created the segment, and so prepared all of its preallocated space.
     pub(crate) created_by_process: bool,
@@ -133,7 +135,8 @@ impl Segment {
             map: OnceLock::new(),
             bypasses_cache: AtomicBool::new(false),
             scattered_reads: ScatteredReads::default(),
-            written_len: AtomicU64::new(u64::MAX),
+            ring: RwLock::new(Ring::at(u64::MAX)),
+            active_count: AtomicUsize::new(0),
             verified: VerifiedBatches::new(ReadContext::of(&header, 0).relies_on_digests()),
             created_by_process: false,
             unlinked: AtomicBool::new(false),
@@ -354,25 +357,6 @@ impl Segment {
                 Err(Error::io("write to", &self.path, short))
             }
             Err(e) => Err(Error::io("write to", &self.path, e)),
-        }
-    }
-
-    /// Records that the batches and markers before `end` are in the file, and no later one is.
-    pub(crate) fn record_written(&self, end: u64) {
-        self.written_len.store(end, Ordering::Release);
-    }
-
-    /// Returns how many bytes a read at `offset` may return.
-    ///
-    /// It stops at the sealed length, because later data is not part of the log, and a failed
-    /// writeback may have made it unreadable. A read can still start there, because an earlier
-    /// version may point into a tail that was copied. Any other read stops before a write that is in
-    /// progress or has failed. It could see the header of such a batch together with older bytes in
-    /// place of its payloads, and those can have the same CRCs.
-    pub(crate) fn readable_len(&self, offset: u64) -> u64 {
-        match self.sealed() {
-            Some(sealed) if offset < sealed.len => sealed.len - offset,
-            _ => self.written_len.load(Ordering::Acquire).saturating_sub(offset),
         }
     }
 

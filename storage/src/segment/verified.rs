@@ -189,16 +189,16 @@ impl Segment {
             return Ok(false);
         }
         let context = self.batch_context(offset);
-        let Some(header) = WholeBatch::read_header(&*self.file, &context, offset)? else {
+        let Some(header) = WholeBatch::read_header(&self.contents(), &context, offset)? else {
             return Ok(false);
         };
         let range = offset..offset + header.len() as u64;
         // Otherwise each entry of a batch with a bad sector would read all of the batch.
         let bad_sector = self.verified.bad_sector.load(Relaxed);
         if range.contains(&bad_sector) {
-            read_full(&*self.file, &mut [0; 1], bad_sector)?;
+            read_full(&self.contents(), &mut [0; 1], bad_sector)?;
         }
-        let batch = WholeBatch::read_rest(&*self.file, context, offset, header)?;
+        let batch = WholeBatch::read_rest(&self.contents(), context, offset, header)?;
         if let Some((at, error)) = batch.bad_sector {
             debug_assert!(at == offset || at.is_multiple_of(SECTOR), "a sector starts at {at}");
             self.verified.bad_sector.store(at, Relaxed);

@@ -11,7 +11,7 @@
 //! A single thread that alternates writes and syncs never leaves batches in the buffer.
 //!
 //! INVARIANT: the buffered batches directly follow the written ones, in order. They are also in the
-//! batch cache, which serves readers and supplies them to a successor after a failure.
+//! segment's ring, which serves readers and supplies them to a successor after a failure.
 //! INVARIANT: the buffer is empty whenever no sync is running or awaited. A sync covers only the
 //! batches that reached the file before it started.
 
@@ -75,7 +75,7 @@ impl WriteBuffer {
     }
 
     /// Passes the contents and the file range of the batches to `write`. Clears the buffer, even
-    /// after an error: the batches are then copied from the batch cache to a new segment.
+    /// after an error: the batches are then copied from the ring to a new segment.
     ///
     /// # Errors
     /// Those of `write`.

@@ -33,17 +33,20 @@ use crate::{
         BATCH_HEADER_LEN, HeaderParams, LARGE_BATCH_LEN, PAGE, complete_header,
         end_mark::{EndMark, MARKER_TAG, tag_offset, untouched_from},
         marker_offset, pad_to_block,
-        vectored::{CachedBytes, EncodedBatch},
+        vectored::EncodedBatch,
     },
     error::{Error, Result},
     layout::SegmentId,
     options::Options,
-    segment::{FILL_STEP, Segment, length::SPARE_LEN},
+    segment::{FILL_STEP, Segment, length::SPARE_LEN, recent::ActiveSegment},
     space::sizing::Sizing,
 };
 
 /// Writeback is started early whenever this many bytes have accumulated.
 const WRITEBACK_LEN: u64 = 2 << 20;
+
+/// From this length, the disk starts to write a batch while it is copied to the ring.
+const OVERLAP_LEN_MIN: usize = 128 << 10;
 
 /// Until it has timed its syncs, the log assumes those of a network volume.
 const VOLUME_SYNC_MICROS: u64 = 1000;
@@ -91,15 +94,14 @@ pub(crate) struct Stream {
 /// The active segment cannot be written, and contains batches that are not durable.
 pub(crate) struct Unwritable;
 
-/// A batch and its location in a segment.
-#[derive(Clone, Debug)]
-pub(crate) struct WrittenBatch {
-    pub(crate) segment: SegmentId,
-    pub(crate) offset: u64,
-    pub(crate) end: u64,
-    pub(crate) seq: u64,
-    /// The whole batch, padding included.
-    pub(crate) bytes: CachedBytes,
+/// A batch that has been admitted.
+pub(crate) struct NewBatch {
+    pub(crate) bytes: EncodedBatch,
+    pub(crate) marker: Option<Vec<u8>>,
+    /// Whether the marker is a periodic one, which a reader cannot infer from the batch.
+    pub(crate) needs_tag: bool,
+    /// Whether it takes so long to publish that the disk should start to write it meanwhile.
+    pub(crate) is_wide: bool,
 }
 
 /// What a header introduces.
@@ -119,9 +121,6 @@ impl Stream {
             Some(segment.sealed()?.len.saturating_sub(segment.header.initial_synced_len))
         };
         let sealed_len = chain.iter().filter_map(data_len).fold(0, u64::saturating_add);
-        if let Some(active) = chain.last().filter(|active| active.created_by_process) {
-            active.record_written(offsets.end());
-        }
         Self {
             options: options.clone(),
             sizing: Sizing::new(options.segment_size, sealed_len),
@@ -209,18 +208,14 @@ impl Stream {
         }
     }
 
-    /// Writes a batch, its optional marker and the trailer in one call.
+    /// Writes a batch, its optional marker and the trailer in one call. Returns the range of the
+    /// batch in the file.
     ///
     /// # Errors
     /// `Io`: the batch may or may not be in the file, and the segment is now unwritable.
     #[inline(always)]
-    pub(crate) fn append(
-        &mut self,
-        mut bytes: EncodedBatch,
-        marker: Option<Vec<u8>>,
-        needs_tag: bool,
-    ) -> Result<WrittenBatch> {
-        let segment = self.active().id();
+    pub(crate) fn append(&mut self, batch: NewBatch) -> Result<Range<u64>> {
+        let NewBatch { mut bytes, marker, needs_tag, is_wide } = batch;
         let offset = self.offsets.end();
         let seq = self.offsets.seq() + 1;
         let digest = bytes.with_slices(&[], |slices| self.active().header.digest(slices));
@@ -243,17 +238,23 @@ impl Stream {
             bytes.extend(&marker);
             last = at + marker.len() as u64;
         }
+        // An early writeback includes a partly filled page. If another batch dirties that again, the
+        // sync has to wait for the writeback before it can start its own, which takes twice as long.
+        let starts_writeback = (is_wide || len >= OVERLAP_LEN_MIN) && self.expects_sole_batch();
         self.write_or_buffer(&mut bytes, offset, last, seq)?;
         self.offsets.record_batch(end);
         if last > end {
             self.offsets.record_marker(last);
         }
-        if !self.options.background
+        if starts_writeback {
+            self.write_back_all();
+        } else if !self.options.background
             && let Some(range) = self.take_writeback()
         {
             self.write_back(range);
         }
-        Ok(WrittenBatch { segment, offset, end, seq, bytes: bytes.into_cached(len) })
+        bytes.with_slices(&[], |slices| self.active().push_recent(slices, offset..last));
+        Ok(offset..end)
     }
 
     /// Completes the header at the start of `bytes` for `offset` in the active segment.
@@ -270,12 +271,12 @@ impl Stream {
     }
 
     /// Whether the next batch will probably have a sync to itself.
-    pub(crate) fn expects_sole_batch(&self) -> bool {
+    fn expects_sole_batch(&self) -> bool {
         self.offsets.unsynced() == 0 && !self.was_sync_shared
     }
 
     /// Starts writeback of all writes since the last sync or writeback, including the trailer.
-    pub(crate) fn write_back_all(&mut self) {
+    fn write_back_all(&mut self) {
         let end = self.offsets.end();
         let start = std::mem::replace(&mut self.writeback_end, end);
         self.write_back(start..self.written_to(end));
@@ -336,7 +337,9 @@ impl Stream {
         }
         bytes.extend(marker);
         // DURABILITY: no sync here: the marker only adds evidence about what is durable already.
-        self.write_or_buffer(&mut bytes.into(), start, end, seq)?;
+        let mut bytes = bytes.into();
+        self.write_or_buffer(&mut bytes, start, end, seq)?;
+        bytes.with_slices(&[], |slices| self.active().push_recent(slices, start..end));
         self.offsets.record_marker(end);
         Ok(true)
     }
@@ -366,7 +369,7 @@ impl Stream {
         }
         let keep = syncing && !self.options.write_through && self.buffer.accepts(bytes.len());
         let padded_len = padded_len(segment, bytes.len(), offset);
-        // Pad small writes in the write buffer, because the batch's own allocation is cached.
+        // Pad small writes in the write buffer, because the batch's own allocation has no room.
         let needs_buffer = padded_len > bytes.len() || !self.buffer.is_empty();
         if keep || bytes.len() < LARGE_BATCH_LEN && needs_buffer {
             self.buffer.add(bytes.as_contiguous(), offset..end);
@@ -380,9 +383,7 @@ impl Stream {
             segment.write(all, offset - before.len() as u64)
         });
         self.buffer.clear();
-        written.inspect_err(|e| self.health.mark_unwritable(e.to_string()))?;
-        segment.record_written(end);
-        Ok(())
+        written.inspect_err(|e| self.health.mark_unwritable(e.to_string()))
     }
 
     /// Writes the buffered batches, or discards them if the stream is halted.
@@ -393,11 +394,11 @@ impl Stream {
         if self.health.is_halted() {
             self.buffer.clear();
         }
-        let segment = Arc::clone(self.active());
-        let written = self.buffer.flush(|bytes, Range { start, end }| {
-            bytes.resize(padded_len(&segment, bytes.len(), start), 0);
+        let segment = self.chain.last().expect("a chain has a last segment");
+        let written = self.buffer.flush(|bytes, Range { start, .. }| {
+            bytes.resize(padded_len(segment, bytes.len(), start), 0);
             let _io = self.pending_io.begin(IoSlot::Writer);
-            segment.write(&[bytes], start).map(|()| segment.record_written(end))
+            segment.write(&[bytes], start)
         });
         written.inspect_err(|e| self.health.mark_unwritable(e.to_string()))
     }
@@ -450,17 +451,18 @@ impl Stream {
     /// Seals the active segment and switches to `next`, which is durable under its final name up to
     /// `end`. It contains all batches after `sealed_at`.
     pub(crate) fn switch_segment(&mut self, sealed_at: DurablePoint, next: Arc<Segment>, end: u64) {
-        let old = self.active().id();
-        debug_assert!(next.id() > old, "segment {} cannot follow segment {old}", next.id());
-        // The successor already has the buffered batches, from the batch cache.
+        // Its ring is freed with this, unless a version needs it for longer.
+        let old = ActiveSegment::new(Arc::clone(self.active()));
+        debug_assert!(next.id() > old.id(), "segment {} cannot follow {}", next.id(), old.id());
+        // The successor already has the buffered batches, from the ring.
         self.buffer.clear();
         self.sizing.record_rotation(self.written_len());
-        self.active().seal(sealed_at.end, sealed_at.seq);
+        old.seal(sealed_at.end, sealed_at.seq);
+        old.pass_recent_to(&next);
         self.offsets = WriteOffsets::new(self.offsets.block(), self.offsets.seq(), end);
         self.writeback_end = self.offsets.end();
         self.write_window = self.options.write_window;
         self.initial_end = end;
-        next.record_written(end);
         self.chain.push(next);
         self.health.mark_writable();
         self.syncing = false;

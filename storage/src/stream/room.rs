@@ -40,7 +40,7 @@ const NEW_SEGMENT_DIVISOR: u64 = 4;
 pub(crate) enum Room {
     /// The batch can be written to the active segment now.
     Here,
-    /// After a sync, because the write window is full or unsynced batches fill the batch cache.
+    /// After a sync, because the write window is full or unsynced batches take too much memory.
     AfterSync,
     /// After the running reclamation pass on a full disk has ended.
     AfterReclaim,

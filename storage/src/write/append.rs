@@ -186,11 +186,11 @@ impl Wal {
             writer.space.waiters.supersede(write.parts, batch.space_class);
         }
         match write.commit(self, &mut writer, batch) {
-            Ok(appended) => {
+            Ok(seq) => {
                 writer.last_written = writer.stream.active().id();
                 self.requests.record_write();
                 drop(writer);
-                Ok(appended.seq)
+                Ok(seq)
             }
             Err(e) => {
                 let failed = writer.stream.active().id();

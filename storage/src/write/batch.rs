@@ -12,21 +12,16 @@ use crate::{
             write::{GroupOps, relink},
         },
     },
-    core::{
-        Core, Writer,
-        append::{Appended, NewBatch},
-        reserve::SpaceRequest,
-    },
-    cpu::prefetch::{PREFETCH_DISTANCE, collect_prefetched},
+    core::{Core, Writer, reserve::SpaceRequest, tail::TailBatch},
+    cpu::prefetch::PREFETCH_DISTANCE,
     envelope::Mode,
     error::Result,
     group::{
         Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release, undo::Undo,
     },
     maintenance::delete::old_snapshots::marks_in,
-    read::{batch_cache::UndoRecords, published::PublishedLog},
-    segment::Segment,
-    stream::WriteLen,
+    read::published::PublishedLog,
+    stream::{NewBatch, WriteLen},
     write::encode::{stored_len_max, to_stored},
 };
 
@@ -86,13 +81,13 @@ impl<'a> BatchWrite<'a> {
         then(write)
     }
 
-    /// Appends and publishes a batch that has been admitted.
+    /// Appends and publishes a batch that has been admitted. Returns its sequence number.
     pub(super) fn commit(
         self,
         core: &Core,
         writer: &mut Writer,
         batch: PlannedBatch,
-    ) -> Result<Appended> {
+    ) -> Result<u64> {
         let PlannedBatch { mut bytes, marker, mut effect, mut others, growth, .. } = batch;
         let is_marked = marker.is_some();
         let effect_at = |at: usize| at.checked_sub(1).map_or(&effect, |other| &others[other]);
@@ -102,24 +97,9 @@ impl<'a> BatchWrite<'a> {
         }
         let needs_tag = is_marked
             && !self.parts.iter().enumerate().any(|(at, part)| effect_at(at).needs_marker(part));
-        // An early writeback includes a partly filled page. If another batch dirties that again, the
-        // sync has to wait for the writeback before it can start its own, which takes twice as long.
-        let starts_writeback =
-            self.logs.len() >= OVERLAP_GROUPS_MIN && writer.stream.expects_sole_batch();
-        let appended = core.append(
-            writer,
-            NewBatch { bytes, marker, needs_tag, starts_writeback },
-            |active| {
-                let undo =
-                    |at: usize| (self.parts[at].number, self.undo(at, active, effect_at(at)));
-                if others.is_empty() {
-                    UndoRecords::One(undo(0))
-                } else {
-                    UndoRecords::Many(collect_prefetched((0..self.logs.len()).map(undo)))
-                }
-            },
-        )?;
-        let Appended { seq, offset, .. } = appended;
+        let is_wide = self.logs.len() >= OVERLAP_GROUPS_MIN;
+        let TailBatch { seq, offset, .. } =
+            writer.append(NewBatch { bytes, marker, needs_tag, is_wide })?;
         writer.space.record_state_growth(&mut writer.stream, growth);
         self.logs[1..].iter().for_each(|log| writer.groups.prefetch_writer(log));
         writer.publish(self, 0, &mut effect, offset);
@@ -141,25 +121,7 @@ impl<'a> BatchWrite<'a> {
             core.worker_wake.now();
             core.announce_writeback(writer);
         }
-        Ok(appended)
-    }
-
-    /// Advances a group to the `active` segment, and returns the record that reverts `effect`.
-    #[inline(always)]
-    fn undo(self, at: usize, active: &Arc<Segment>, effect: &Effect) -> Undo {
-        let log = self.logs[at];
-        let part = &self.parts[at];
-        if let Some(NewGroup { first, .. }) = part.created {
-            // The new group's log was constructed with a detached segment.
-            log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
-        }
-        let before = log.newest_in(active);
-        if part.is_destroyed {
-            // A rotation finds a removed group's version only here, and needs it to keep the copied
-            // batches for the reads that are in progress.
-            return Undo::Version(Arc::clone(&before));
-        }
-        Undo::of(&before, effect)
+        Ok(seq)
     }
 
     /// The snapshot marks in the batch, each with its log.
@@ -242,6 +204,10 @@ impl Writer {
         let log = write.logs[at];
         let part = &write.parts[at];
         let seq = self.stream.offsets().seq();
+        if let Some(NewGroup { first, .. }) = part.created {
+            // The new group's log was constructed with a detached segment.
+            log.publish(Arc::new(Version::empty(first, Arc::clone(self.stream.active()))));
+        }
         let mut drops_entries = part.is_destroyed;
         let mut live_before = None;
         if drops_entries || !effect.is_plain_append() {
@@ -259,13 +225,17 @@ impl Writer {
             }
         }
         self.groups.record_write(log, seq);
-        log.update(|version| version.apply(effect, seq, offset));
+        let active = self.stream.active();
+        log.update(active, |version| {
+            self.tail.push_undo(seq, log.number, Undo::of(version, effect));
+            Arc::make_mut(version).apply(effect, seq, offset);
+        });
         if let Some(created) = part.created {
             self.groups.add(log, created);
         }
         if part.is_destroyed {
             // A reader of the group must not keep its segments open.
-            log.update(|version| version.clear(self.stream.active()));
+            log.update(active, |version| Arc::make_mut(version).clear(active));
             self.retention.record(seq, Release::Removal(log.number));
         }
         if drops_entries {

@@ -49,7 +49,7 @@ use self::{
 };
 use crate::{
     batch::state::LogState,
-    core::{Core, WalContents},
+    core::{Core, WalContents, tail::Tail},
     entry::LogId,
     envelope::Codec,
     error::{Error, Result},
@@ -57,8 +57,11 @@ use crate::{
     group::{GroupList, Version},
     maintenance::{delete::Deleter, index_files::IndexWriter, leftovers::Leftovers},
     options::Options,
-    read::batch_cache::{BatchCache, DurablePoint},
-    stream::{Stream, health::CLOSED, offsets::WriteOffsets},
+    stream::{
+        Stream,
+        health::CLOSED,
+        offsets::{DurablePoint, WriteOffsets},
+    },
 };
 
 /// The engine under [`Log`](crate::Log), shared by its handles and threads: the core and its jobs.
@@ -93,11 +96,10 @@ impl Wal {
         let factory = SegmentFactory { fs: &*fs, options: &options, log_id, codec: &codec };
         let CreatedSegment { segment, state_end, .. } = factory.create_first(&state)?;
         let groups = GroupList::single(Arc::new(Version::empty(state.first, Arc::clone(&segment))));
-        let base = DurablePoint { end: state_end, seq: 0 };
-        let cache = BatchCache::new(segment.id(), base, Vec::new(), true);
+        let tail = Tail::new(DurablePoint { end: state_end, seq: 0 }, true);
         let offsets = WriteOffsets::new(fs.block(), 0, segment.header.initial_synced_len);
         let stream = Stream::new(&options, vec![segment], offsets);
-        let wal = Self::new(fs, options, WalContents { log_id, codec, stream, groups, cache });
+        let wal = Self::new(fs, options, WalContents { log_id, codec, stream, groups, tail });
         // A new log has no report that could list the names.
         let _ = wal.snapshots.remove_unfinished();
         // The log also works without ballast, and tries again later to create it.

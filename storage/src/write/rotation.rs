@@ -50,9 +50,8 @@ use crate::{
     },
     metrics,
     options::Options,
-    read::batch_cache::DurablePoint,
     segment::{Segment, build::BlankFile},
-    stream::stall::IoSlot,
+    stream::{offsets::DurablePoint, stall::IoSlot},
 };
 
 /// The upper bound of [`replace_max`], whatever the segment reserve.
@@ -274,14 +273,14 @@ impl<'a> Rotator<'a> {
     fn after_failure(&self) -> Handover {
         self.active().mark_suspect();
         let limit = self.writer.stream.offsets().sealable_end();
-        let (sealed_at, tail) = self.core.read_shared.recent().since(limit);
+        let (sealed_at, tail) = self.writer.tail.since(limit);
         Handover::sealing(self.active(), sealed_at, tail)
     }
 
     /// A handover that replaces the active segment and copies all of its batches. None if they
     /// exceed `max` bytes or are not all in memory.
     fn replacement(&self, max: u64) -> Option<Handover> {
-        let (sealed_at, tail) = self.core.read_shared.recent().all(max)?;
+        let (sealed_at, tail) = self.writer.tail.all(max)?;
         Some(Handover { sealed_at, tail, predecessor: self.active().header.predecessor })
     }
 
@@ -340,8 +339,8 @@ impl<'a> Rotator<'a> {
             let written = self.rotation.indexes.or_release(writer, IndexWriter::write_pending);
             core.report("write index files", written);
         }
-        // No sync may follow, and the tail can be much larger than the cache's limit.
-        drop(core.read_shared.evict(self.writer.stream.offsets().stable_end()));
+        // No sync may follow, and the tail can be much larger than `Options::recent_max`.
+        drop(self.writer.evict());
         core.worker_wake.now();
     }
 
@@ -371,7 +370,8 @@ impl<'a> Rotator<'a> {
         room: Option<u64>,
     ) -> Result<Successor> {
         let writer = &*self.writer;
-        let id = self.active().id() + 1;
+        let old = Arc::clone(self.active());
+        let id = old.id() + 1;
         // Keep the predecessor even if it has no live entries, because a repair falls back on it.
         // The exception is a successor that replaces the active segment on a full disk. A
         // replacement inherits the same predecessor, so keeping it would prevent its space from
@@ -382,11 +382,12 @@ impl<'a> Rotator<'a> {
         let oldest = writer.groups.oldest_live(kept.unwrap_or(id));
         let last = handover.sealed_at.seq + handover.tail.len() as u64;
         self.check_successor(last, oldest)?;
-        let groups = handover.versions(&writer.groups);
+        let groups = handover.versions(writer);
         let plan = SuccessorPlan {
             id,
             format: self.format,
             handover,
+            old: Some(&old),
             at_seal: groups.iter().map(|group| state_row(&group.log, &group.at_seal)).collect(),
             newest: groups.iter().map(|group| state_row(&group.log, &group.newest)).collect(),
             shared: writer.groups.shared_state(oldest),
@@ -417,15 +418,12 @@ impl<'a> Rotator<'a> {
     fn adopt(&mut self, handover: &Handover, successor: Successor) {
         let Successor { created, groups, oldest } = successor;
         let CreatedSegment { segment, state_end, copied } = created;
-        let core = self.core;
         let old = Arc::clone(self.active());
         let end = segment.header.initial_synced_len;
         self.writer.stream.switch_segment(handover.sealed_at, Arc::clone(&segment), end);
-        let (tail, versions) = replay_tail(&groups, &segment, copied, oldest);
-        let base = DurablePoint { end: state_end, seq: handover.sealed_at.seq };
-        let newest =
-            groups.iter().filter(|group| group.wrote_in_tail()).map(|group| &*group.newest);
-        core.read_shared.recent().rotate(segment.id(), base, tail, newest);
+        let tail = &mut self.writer.tail;
+        tail.restart(DurablePoint { end: state_end, seq: handover.sealed_at.seq });
+        let versions = replay_tail(&groups, (&segment, &copied), tail, oldest);
         // The groups that did not write in the tail get a version for the new segment later, at
         // their next write or from the background worker.
         for (log, version) in versions {

@@ -331,6 +331,8 @@ fn writes_leave_early_writeback_to_the_worker_if_there_is_one() {
         let options = options(16 << 20).background(background);
         let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
         let start = log.wal().writer().stream.offsets().end();
+        // A long batch that may have a sync to itself starts its own writeback.
+        log.append_commands(1, ["first"]).unwrap();
         log.append_commands(1, [vec![7; 2 << 20]]).unwrap();
         if runs_worker {
             log.run_worker(Duration::ZERO);

@@ -27,7 +27,7 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time that the worker sleeps between two rounds of its tasks.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 
-/// The batch cache is released once it has been neither written nor read for this long.
+/// The memory of recent batches is freed once the log has not been written for this long.
 const CACHE_IDLE_TIME: Duration = Duration::from_secs(2);
 
 /// The worker's state between rounds.
@@ -37,8 +37,6 @@ pub(crate) struct Worker {
     writes: u64,
     written_at: Instant,
     audited_at: Instant,
-    /// When the log was last written, or its cached batches were last read.
-    cache_used_at: Instant,
     pacer: Pacer,
 }
 
@@ -58,13 +56,7 @@ pub(crate) fn run(wal: &Wal) {
 
 impl Worker {
     pub(crate) fn new(now: Instant) -> Self {
-        Self {
-            writes: 0,
-            written_at: now,
-            audited_at: now,
-            cache_used_at: now,
-            pacer: Pacer::default(),
-        }
+        Self { writes: 0, written_at: now, audited_at: now, pacer: Pacer::default() }
     }
 
     /// Runs each task once. Reads no clock, so that tests can drive it.
@@ -108,27 +100,12 @@ impl Worker {
                 wal.indexes.or_release(None, IndexWriter::write_pending),
             );
         }
-        self.evict_batches(wal, now);
+        if now - self.written_at >= CACHE_IDLE_TIME {
+            let released = wal.writer().release_memory();
+            drop(released);
+        }
         wal.rotation.mark_damaged();
         wal.report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
-    }
-
-    /// Frees the cached batches that are no longer needed. The versions that wait for an index file
-    /// keep a copied tail in memory, and an idle log has no later sync that would free it.
-    fn evict_batches(&mut self, wal: &Wal, now: Instant) {
-        // The offset is valid only for the active segment, so no rotation may intervene.
-        let writer = wal.writer();
-        let stable_end = writer.stream.offsets().stable_end();
-        if wal.read_shared.recent().take_was_used() {
-            self.cache_used_at = now;
-        }
-        let evicted = if now - self.cache_used_at >= CACHE_IDLE_TIME {
-            wal.read_shared.release_cache(stable_end)
-        } else {
-            wal.read_shared.evict(stable_end)
-        };
-        drop(writer);
-        drop(evicted);
     }
 }
 

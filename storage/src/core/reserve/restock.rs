@@ -172,7 +172,6 @@ impl SpaceReserve {
             return;
         }
         self.full.standby_used = used;
-        self.read_shared.recent().keeps_active = used.is_some();
         let is_standby = stream.active().preallocated_len() >= self.ballast.standby_len();
         stream.growth = if used.is_some() && is_standby { Growth::Fixed } else { Growth::AsNeeded };
     }

@@ -10,7 +10,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, PoisonError, RwLock, Weak},
+    sync::{Arc, PoisonError, RwLock},
 };
 
 use super::{
@@ -50,16 +50,6 @@ pub(super) struct RowsEnd {
     first: Option<Index>,
     len: u32,
     last_bytes: u32,
-}
-
-/// Tells whether an index, or a later one with the same rows in the active segment, still exists.
-#[derive(Debug)]
-pub(crate) struct IndexLifetime(Weak<RwLock<Vec<IndexRow>>>);
-
-impl IndexLifetime {
-    pub(crate) fn is_alive(&self) -> bool {
-        self.0.strong_count() > 0
-    }
 }
 
 impl Default for ActiveRows {
@@ -244,20 +234,6 @@ impl ActiveRows {
         self.with_shared(|shared| rows.extend_from_slice(shared));
         rows.extend_from_slice(self.recent());
         rows
-    }
-
-    pub(super) fn lifetime(&self) -> IndexLifetime {
-        IndexLifetime(Arc::downgrade(&self.shared))
-    }
-
-    /// Like [`Table::copied_bytes`]. A truncation also allocates a vector.
-    pub(super) const fn copied_bytes(&self) -> usize {
-        /// The lock, the reference counts and the smallest capacity of a vector of rows.
-        const VECTOR_BYTES: usize = 144;
-        match self.settled.copied_bytes() {
-            0 => 0,
-            copied => copied + VECTOR_BYTES,
-        }
     }
 
     fn with_shared<T>(&self, visit: impl FnOnce(&[IndexRow]) -> T) -> T {

@@ -31,7 +31,7 @@ impl EntryIndex {
         let is_rewritten = self.rewritten.at(start).is_some();
         let is_active = !is_rewritten && self.in_active(start);
         let whole = if is_active {
-            self.lowest_truncation.is_none().then_some((&self.active, end))
+            self.lowest_truncation.is_none().then_some((&*self.active, end))
         } else {
             let span = self.sealed_span(start).filter(|span| !is_rewritten && !span.has_truncation);
             span.map(|span| (&span.segment, span.live_end))
@@ -70,7 +70,7 @@ impl EntryIndex {
             let rewritten_from = self.rewritten.next_start_after(at);
             let (segment, offset, next) = match (self.rewritten.at(at), self.sealed_span(at)) {
                 (Some((segment, run)), _) => (segment, Some(run.offset), run.next),
-                _ if self.in_active(at) => (&self.active, None, rewritten_from),
+                _ if self.in_active(at) => (&*self.active, None, rewritten_from),
                 (None, Some(span)) => (&span.segment, None, span.live_end.min(rewritten_from)),
                 (None, None) => break,
             };

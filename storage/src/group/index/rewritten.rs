@@ -93,10 +93,6 @@ impl SegmentRelease {
 }
 
 impl RewrittenRuns {
-    pub(super) const fn copied_bytes(&self) -> usize {
-        self.0.copied_bytes()
-    }
-
     /// Returns the run that contains `index`.
     pub(super) fn at(&self, index: Index) -> Option<&StoredRun> {
         self.0.at_or_before(index).filter(|(_, run)| index < run.next)

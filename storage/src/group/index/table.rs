@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A clone takes constant time. A change copies only the shared nodes on the path to its items, so
-//! the versions in the batch cache cost logarithmic memory each.
+//! older versions cost logarithmic memory each.
 //!
 //! Nodes are removed when they become empty, and are never merged. Logs mostly lose items at their
 //! ends, which leaves the other nodes full.
@@ -28,8 +28,6 @@ use crate::{
 
 /// The most items or children of a node. A larger node makes each change copy more.
 const NODE_LEN: usize = 16;
-/// The reference counts of a node, and the allocator's overhead for it and its vector.
-const NODE_OVERHEAD: usize = 48;
 
 /// An item of a [`Table`].
 pub(super) trait Item: Clone {
@@ -55,9 +53,9 @@ pub(crate) enum Level {
 }
 
 /// Items in the order of their keys. A clone is an immutable snapshot.
+#[derive(Clone)]
 pub(super) struct Table<T> {
     root: Option<Arc<Node<T>>>,
-    copied_bytes: usize,
 }
 
 #[derive(Clone)]
@@ -93,11 +91,6 @@ struct Replacement<T> {
 impl<T: Item> Table<T> {
     pub(super) const fn is_empty(&self) -> bool {
         self.root.is_none()
-    }
-
-    /// Returns the memory of the nodes that this table has copied since it was cloned.
-    pub(super) const fn copied_bytes(&self) -> usize {
-        self.copied_bytes
     }
 
     pub(super) fn prefetch(&self, level: Level) {
@@ -191,7 +184,7 @@ impl<T: Item> Table<T> {
             self.root = Node::new(Content::Leaf(vec![item]));
             return;
         };
-        if let Some(right) = insert(root, item, is_append, &mut self.copied_bytes) {
+        if let Some(right) = insert(root, item, is_append) {
             let left = Child::of(Arc::clone(root));
             self.root = Node::new(Content::Branch(vec![left, right]));
         }
@@ -201,7 +194,7 @@ impl<T: Item> Table<T> {
     pub(super) fn remove(&mut self, keys: RangeInclusive<Index>) {
         let has_any = self.at_or_after(*keys.start()).is_some_and(|it| it.key() <= *keys.end());
         if has_any && let Some(root) = &mut self.root {
-            if !remove(root, &keys, &mut self.copied_bytes) {
+            if !remove(root, &keys) {
                 self.root = None;
             }
             self.shrink_root();
@@ -232,13 +225,8 @@ impl<T: Item> Table<T> {
 }
 
 /// Inserts `item` into a subtree. Returns the new right sibling of `node` if that was split.
-fn insert<T: Item>(
-    node: &mut Arc<Node<T>>,
-    item: T,
-    is_append: bool,
-    copied_bytes: &mut usize,
-) -> Option<Child<T>> {
-    let node = unshare(node, copied_bytes);
+fn insert<T: Item>(node: &mut Arc<Node<T>>, item: T, is_append: bool) -> Option<Child<T>> {
+    let node = Arc::make_mut(node);
     let right = match &mut node.content {
         Content::Leaf(items) => {
             let at = count_up_to(items, item.key());
@@ -254,7 +242,7 @@ fn insert<T: Item>(
             let at = child_for(children, item.key());
             let child = &mut children[at];
             child.key = child.key.min(item.key());
-            insert(&mut child.node, item, is_append, copied_bytes)
+            insert(&mut child.node, item, is_append)
                 .and_then(|right| insert_or_split(children, at + 1, right, is_append))
                 .map(Content::Branch)
         }
@@ -287,12 +275,8 @@ fn insert_or_split<T: Item>(
 }
 
 /// Removes `keys` from a subtree. Returns whether any items remain in it.
-fn remove<T: Item>(
-    node: &mut Arc<Node<T>>,
-    keys: &RangeInclusive<Index>,
-    copied_bytes: &mut usize,
-) -> bool {
-    let node = unshare(node, copied_bytes);
+fn remove<T: Item>(node: &mut Arc<Node<T>>, keys: &RangeInclusive<Index>) -> bool {
+    let node = Arc::make_mut(node);
     match &mut node.content {
         Content::Leaf(items) => items.retain(|item| !keys.contains(&item.key())),
         Content::Branch(children) => {
@@ -301,7 +285,7 @@ fn remove<T: Item>(
             let last = child_for(children, *keys.end());
             for at in (first..=last).rev() {
                 let child = &mut children[at];
-                if (at == first || at == last) && remove(&mut child.node, keys, copied_bytes) {
+                if (at == first || at == last) && remove(&mut child.node, keys) {
                     child.key = child.node.key();
                 } else {
                     children.remove(at);
@@ -311,18 +295,6 @@ fn remove<T: Item>(
     }
     node.oldest = node.content.oldest();
     node.content.first_key().is_some()
-}
-
-/// Returns `node` for a change, after copying it if another table shares it.
-fn unshare<'a, T: Item>(node: &'a mut Arc<Node<T>>, copied_bytes: &mut usize) -> &'a mut Node<T> {
-    if Arc::get_mut(node).is_none() {
-        let items = match &node.content {
-            Content::Leaf(items) => size_of_val(&items[..]) + size_of::<T>(),
-            Content::Branch(children) => size_of_val(&children[..]),
-        };
-        *copied_bytes += NODE_OVERHEAD + size_of::<Node<T>>() + items;
-    }
-    Arc::make_mut(node)
 }
 
 /// Returns the number of items whose keys are at most `key`.
@@ -427,13 +399,7 @@ impl<T> Default for ReleasedNodes<T> {
 
 impl<T> Default for Table<T> {
     fn default() -> Self {
-        Self { root: None, copied_bytes: 0 }
-    }
-}
-
-impl<T> Clone for Table<T> {
-    fn clone(&self) -> Self {
-        Self { root: self.root.clone(), copied_bytes: 0 }
+        Self { root: None }
     }
 }
 

@@ -22,8 +22,7 @@ fn fail_next_write(fs: &SimFs) {
 
 /// The records of the group's batches in the active segment.
 fn records(log: &Log) -> Vec<Undo> {
-    let (_, batches) = log.wal().read_shared.recent().all(u64::MAX).unwrap();
-    batches.iter().flat_map(|batch| batch.undo.iter()).map(|(_, undo)| undo.clone()).collect()
+    log.wal().writer().tail.records_after(0).map(|record| record.undo.clone()).collect()
 }
 
 fn random_batch(log: &Log, term: &mut u64, rng: &mut Rng) -> Batch {

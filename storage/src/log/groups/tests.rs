@@ -256,7 +256,7 @@ fn an_entry_that_cannot_be_read_keeps_its_file_until_it_is_trimmed() {
     // The two payloads are adjacent.
     let at = bytes.windows(2).position(|pair| pair == b"ab").unwrap();
     fs.flip_bit(Dir::Root, &name, at as u64 + 1, 0);
-    groups.engine.wal().read_shared.recent().clear();
+    groups.engine.wal().clear_caches();
     busy.reclaim().unwrap();
     assert_eq!(groups.list()[0].oldest, Some(oldest), "one is rewritten, one is faulty");
     assert_eq!(late.at(1).unwrap().payload, "a");

@@ -63,7 +63,7 @@ impl PublishedLog {
         (segment, offset): (&Segment, u64),
         copies: &[&Entry],
     ) -> Result<BTreeMap<Index, Bytes>> {
-        let batch = WholeBatch::read(&*segment.file, segment.batch_context(offset), offset);
+        let batch = WholeBatch::read(&segment.contents(), segment.batch_context(offset), offset);
         let Some(batch) = batch.map_err(|e| Error::io("read", &segment.path, e))? else {
             return Ok(BTreeMap::new());
         };

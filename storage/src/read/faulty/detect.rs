@@ -154,7 +154,8 @@ impl PublishedLog {
         let is_located = row.first == index && version.index.refill_location(index).is_none();
         let entry = row.lone.filter(|_| is_located)?;
         let id = version.index.id(index)?;
-        let read = lone::read_payload(&*segment.file, &segment.header, row.offset.into(), entry);
+        let read =
+            lone::read_payload(&segment.contents(), &segment.header, row.offset.into(), entry);
         let payload = match read {
             Ok(payload) => payload?,
             Err(e) => return Some(Err(Error::io("read", &segment.path, e))),
@@ -247,12 +248,7 @@ impl PublishedLog {
         }
         let segment = location.segment;
         let offset = u64::from(location.row.offset);
-        // The batch may not have been written to the file yet.
-        let cached = self.shared.recent().find_in_row(location, u64::MAX, |batch| {
-            Some(self.region(segment, batch.bytes.prefix(), offset))
-        });
-        let region = cached.or_else(|| self.read_sections(segment, offset).ok())?;
-        region.find_lost(offset, index)
+        self.read_sections(segment, offset).ok()?.find_lost(offset, index)
     }
 }
 

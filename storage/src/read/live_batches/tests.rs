@@ -60,7 +60,7 @@ fn write_segment(seed: u64) -> (Arc<SimFs>, Groups, Arc<Segment>) {
 
 fn seal(groups: &Groups) -> Arc<Segment> {
     groups.default_log().unwrap().rotate_now().unwrap();
-    groups.engine.wal().read_shared.clear_caches();
+    groups.engine.wal().clear_caches();
     groups.engine.wal().sealed_segments().pop().unwrap()
 }
 
@@ -140,7 +140,7 @@ fn the_entries_of_a_damaged_block_stay_behind_until_they_are_refilled() {
     let bytes = fs.read_file(Dir::Root, &name).unwrap();
     let at = bytes.windows(16).position(|window| *window == victim.payload[100..116]).unwrap();
     fs.flip_bit(Dir::Root, &name, at as u64, 0);
-    groups.engine.wal().read_shared.clear_caches();
+    groups.engine.wal().clear_caches();
     rewrite(&groups, &segment);
     groups.close().unwrap();
 

@@ -377,7 +377,7 @@ fn a_damaged_block_table_does_not_lead_to_a_neighbor_with_the_same_crc() {
     }
     store.groups.writer().write(&batch).unwrap();
     store.groups.default_log().unwrap().rotate_now().unwrap();
-    store.groups.engine.wal().read_shared.clear_caches();
+    store.groups.engine.wal().clear_caches();
     let log = store.reader(20).published;
     let version = log.version();
     let location = log.locate(&version, 1).unwrap();
@@ -411,7 +411,7 @@ fn a_lost_write_does_not_yield_an_old_record_with_the_same_crc() {
             store.groups.writer().write(&batch).unwrap();
             store.groups.default_log().unwrap().rotate_now().unwrap();
             store.groups.default_log().unwrap().reclaim().unwrap();
-            store.groups.engine.wal().read_shared.clear_caches();
+            store.groups.engine.wal().clear_caches();
             let log = store.reader(20).published;
             let version = log.version();
             let location = log.locate(&version, index).unwrap();

@@ -128,7 +128,7 @@ fn a_corrupt_payload_is_not_rewritten_and_does_not_hold_back_other_groups() {
     let bytes = fs.read_file(Dir::Root, &name).unwrap();
     let at = bytes.windows(victim.len()).position(|window| window == victim).unwrap();
     fs.flip_bit(Dir::Root, &name, at as u64, 0);
-    groups.engine.wal().read_shared.clear_caches();
+    groups.engine.wal().clear_caches();
     rewrite(&fs, &groups, segment);
     let retaining = groups.list().into_iter().filter(|group| group.oldest == Some(segment));
     assert_eq!(retaining.map(|group| group.key).collect::<Vec<_>>(), [30]);

@@ -27,7 +27,7 @@ fn create(options: Options) -> (Arc<SimFs>, Log) {
 /// Seals the active segment and evicts its batches. With `ReadMode::Mapped`, also maps it.
 fn move_to_disk(log: &mut Log) {
     log.rotate_now().unwrap();
-    log.wal().read_shared.clear_caches();
+    log.wal().clear_caches();
     for segment in log.wal().sealed_segments() {
         log.wal().scrub(&segment, u64::MAX).unwrap();
     }
@@ -161,33 +161,10 @@ fn an_idle_log_does_not_keep_the_batches_that_its_open_copied() {
             let now = std::time::Instant::now();
             crate::write::worker::Worker::new(now).run_tasks(log.wal(), now);
         }
-        let held = log.wal().read_shared.recent().held_len();
+        drop(log.wal().writer().release_memory());
+        let held = log.wal().ring_capacity();
         assert!(held < 2 * expected[19].payload.len(), "{held} bytes after {report}");
         assert_reads(&log, &expected);
-    }
-}
-
-#[test]
-fn the_search_for_an_evicted_batch_does_not_visit_the_rest_of_the_cache() {
-    let options = options().recent_max(64 << 10);
-    let groups = crate::Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
-    let [mut quiet, mut busy] = [1, 2].map(|key| groups.add(key).unwrap());
-    // Entry 1 is in a row that has a successor, and entry 2 in the last row.
-    for _ in 0..2 {
-        quiet.append_commands(1, ["x"]).unwrap();
-        for _ in 0..1000 {
-            busy.append_commands(1, ["y"]).unwrap();
-        }
-        quiet.save_term(quiet.hard_state().term + 1).unwrap();
-        quiet.sync().unwrap();
-    }
-    let version = quiet.reader().published.version();
-    for index in [1, 2] {
-        let location = version.index.find(index, 3).unwrap().unwrap();
-        let cache = quiet.wal().read_shared.recent();
-        assert_eq!(cache.find_in_row(&location, version.seq, |batch| Some(batch.seq)), None);
-        drop(cache);
-        assert_eq!(quiet.at(index).unwrap().payload, "x");
     }
 }
 

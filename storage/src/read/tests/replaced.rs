@@ -45,7 +45,7 @@ fn assert_original_or_error(fs: &SimFs, log: &Log, mut read: impl FnMut() -> Vec
     let mut error_count = 0;
     for (at, bit) in (start..end).flat_map(|at| (0..8).map(move |bit| (at as u64, bit))) {
         fs.flip_bit(Dir::Root, &name, at, bit);
-        log.wal().read_shared.clear_caches();
+        log.wal().clear_caches();
         for result in read() {
             match result {
                 Ok(entry) => assert_eq!(entry.payload, payload(3), "bit {bit} at {at}"),

@@ -21,14 +21,11 @@ fn an_iterator_takes_no_old_payload_from_a_write_in_progress() {
     let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
     log.append_commands(1, [payload(1)]).unwrap();
     log.sync().unwrap();
-    log.wal().read_shared.clear_caches();
+    log.wal().clear_caches();
     let offset = log.wal().writer().stream.offsets().end();
     log.append_commands(1, [payload(2)]).unwrap();
 
-    let recent = log.wal().read_shared.recent();
-    let batch = recent.find(1, offset..offset + 1, u64::MAX, |it| Some(it.bytes.contiguous()));
-    drop(recent);
-    let mut partial = batch.unwrap().to_vec();
+    let mut partial = log.wal().writer().stream.active().recent(offset, usize::MAX).unwrap();
     partial.truncate(partial.len() - PAYLOAD_LEN);
     partial.extend(payload(0));
     let file = fs.open(Dir::Root, &segment_name(1), Access::ReadWrite).unwrap();

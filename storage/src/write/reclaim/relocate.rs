@@ -80,7 +80,7 @@ impl SealedEntries {
         let position = |index| usize::try_from(index - self.indexes.start).expect("it was read");
         let mut old = self.stored.clone();
         old.keep(position(kept.start)..position(kept.end));
-        // The newer entries are few, and usually in the batch cache.
+        // The newer entries are few, and usually in memory.
         let new = read_all(core, version, kept.end..version.state.next)?;
         let [old, new] = [old, new].map(|entries| Op::Stored(Box::new(entries)));
         Some(vec![Op::TruncateFrom(kept.start), old, new])

@@ -8,31 +8,27 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
-
 use crate::{
     batch::{
         Format, PAGE,
         groups::{SharedState, rows::StateRow},
         state::LogState,
-        vectored::CachedBytes,
     },
-    core::{Core, Writer},
+    core::{Core, Writer, tail::TailBatch},
     entry::LogId,
     envelope::{Codec, Mode},
     error::{Error, Result},
     fs::{Access, BLOCK_MAX, Dir, Fs, SyncPoint, is_shortage},
     layout::{SegmentId, segment_name},
     options::{Options, reserve_after},
-    read::batch_cache::{CachedBatch, DurablePoint},
-    read::published::CACHE_EXCESS_DIVISOR,
     segment::{
         FILL_STEP, Segment,
         build::{BlankFile, BuiltSegment, FirstBatch, NewSegment},
         header::{BATCH_LEN_MAX, Predecessor, SegmentHeader},
+        recent::Ring,
         segment_path,
     },
-    stream::WrittenBatch,
+    stream::offsets::DurablePoint,
     write::rotation::Handover,
 };
 
@@ -41,6 +37,8 @@ pub(super) struct SuccessorPlan<'a> {
     pub(crate) id: SegmentId,
     pub(crate) format: Format,
     pub(crate) handover: &'a Handover,
+    /// The segment whose ring has the tail.
+    pub(crate) old: Option<&'a Segment>,
     /// All groups at the sealed length but with their newest hard state, for State.
     pub(crate) at_seal: Vec<StateRow<&'a LogState>>,
     /// All groups after the tail, for the first marker.
@@ -67,7 +65,7 @@ pub(crate) struct CreatedSegment {
     /// End of State.
     pub(crate) state_end: u64,
     /// The copied batches, at their new offsets.
-    pub(crate) copied: Vec<WrittenBatch>,
+    pub(crate) copied: Vec<TailBatch>,
 }
 
 /// Creates the segments of one directory.
@@ -91,6 +89,7 @@ impl<'a> SegmentFactory<'a> {
             id: 1,
             format: Format::SingleLog,
             handover: &Handover { sealed_at, tail: Vec::new(), predecessor: None },
+            old: None,
             at_seal: rows.clone(),
             newest: rows,
             shared: SharedState::default(),
@@ -212,27 +211,18 @@ impl<'a> SegmentFactory<'a> {
         }
         let state_end = new.end();
         let mut copied = Vec::with_capacity(tail.len());
-        // A shared buffer stays in memory until the cache has evicted its whole run. The cache may
-        // exceed its limit by a sixteenth.
-        let shares_runs = RUN as u64 <= self.options.recent_max / CACHE_EXCESS_DIVISOR;
-        let mut uncopied = &tail[..];
-        while let Some(run) = take_run(&mut uncopied) {
-            let mut offset = new.end();
-            let mut bytes = Vec::with_capacity(run.iter().map(|cached| cached.bytes.len()).sum());
-            for cached in run {
-                let at = bytes.len();
-                bytes.extend_from_slice(&cached.bytes.contiguous());
-                new.assign_offset(&mut bytes[at..], cached.seq);
-            }
-            new.write(&bytes, offset)?;
-            let mut rest = Bytes::from(bytes);
-            for cached in run {
-                let piece = rest.split_to(cached.bytes.len());
-                let piece = if shares_runs { piece } else { Bytes::copy_from_slice(&piece) };
-                let end = offset + piece.len() as u64;
-                let bytes = CachedBytes::Contiguous(piece);
-                copied.push(WrittenBatch { segment: plan.id, offset, end, seq: cached.seq, bytes });
-                offset = end;
+        let mut ring = Ring::at(state_end);
+        for (count, batch) in (1..).zip(tail) {
+            let mut copy = batch.bytes(plan.old.expect("a tail comes from a segment"));
+            let offset = new.end();
+            new.assign_offset(&mut copy, batch.seq);
+            copied.push(TailBatch { offset, end: new.end(), seq: batch.seq });
+            ring.push(offset, &copy);
+            bytes.append(&mut copy);
+            if bytes.len() >= RUN || count == tail.len() {
+                new.write(&bytes, at)?;
+                at = new.end();
+                bytes.clear();
             }
         }
         if room.is_none() && !plan.needs_zeros {
@@ -244,8 +234,14 @@ impl<'a> SegmentFactory<'a> {
         };
         let marker = plan.format.encode_first_marker(&plan.newest, plan.shared, new.seq());
         let BuiltSegment { header, path, preallocated_len, .. } = new.finish(marker, room)?;
+        // No read needs the first marker, so zeros can stand for it.
+        match tail.is_empty() {
+            true => ring = Ring::at(header.initial_synced_len),
+            false => ring.push(header.initial_synced_len, &[]),
+        }
         let segment = Segment::created_in(blank, header, path, plan.at_seal[0].state.end());
         segment.raise_preallocated_len(preallocated_len);
+        segment.set_recent(ring);
         Ok(CreatedSegment { segment: Arc::new(segment), state_end, copied })
     }
 
@@ -290,14 +286,3 @@ impl<'a> SegmentFactory<'a> {
 
 /// Consecutive batches are written in calls of about this size.
 const RUN: usize = 256 << 10;
-
-/// Takes a run of at most [`RUN`] bytes from `batches`. A larger batch forms a run by itself.
-fn take_run<'a>(batches: &mut &'a [CachedBatch]) -> Option<&'a [CachedBatch]> {
-    let mut len = 0;
-    let fits = |cached: &&CachedBatch| {
-        len += cached.bytes.len();
-        len <= RUN
-    };
-    let count = batches.iter().take_while(fits).count().max(1);
-    batches.split_off(..count)
-}

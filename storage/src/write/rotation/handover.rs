@@ -2,30 +2,28 @@
 //! This module does no I/O.
 //!
 //! A successor starts with the state at the sealed length, which is known only after a failure.
-//! Each cached batch therefore keeps the version that preceded it. The first batch of the tail has
-//! the right version, and if there is no tail, the current version is right. No separate history of
-//! versions is needed.
+//! The records of `core::tail` take each group that has written since back to that point.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     batch::{groups::rows::StateRow, hard_state::GroupHardState, state::LogState},
-    core::registry::GroupRegistry,
+    core::{
+        Writer,
+        tail::{Tail, TailBatch},
+    },
     group::{Version, format::ReplayedChange, index::rewritten::SegmentRelease, undo::Undo},
     layout::SegmentId,
-    read::{
-        batch_cache::{CachedBatch, DurablePoint, UndoRecords},
-        published::PublishedLog,
-    },
+    read::published::PublishedLog,
     segment::{Segment, header::Predecessor},
-    stream::WrittenBatch,
+    stream::offsets::DurablePoint,
 };
 
 /// The point at which a successor takes over, and the predecessor that its header refers to.
 pub(super) struct Handover {
     pub(super) sealed_at: DurablePoint,
     /// The batches after `sealed_at`, which the successor copies.
-    pub(super) tail: Vec<CachedBatch>,
+    pub(super) tail: Vec<TailBatch>,
     pub(super) predecessor: Option<Predecessor>,
 }
 
@@ -40,7 +38,7 @@ pub(super) struct GroupHandover {
 
 impl Handover {
     /// A handover that seals `old` at the given point.
-    pub(super) fn sealing(old: &Segment, sealed_at: DurablePoint, tail: Vec<CachedBatch>) -> Self {
+    pub(super) fn sealing(old: &Segment, sealed_at: DurablePoint, tail: Vec<TailBatch>) -> Self {
         let DurablePoint { end: sealed_len, seq: last_seq } = sealed_at;
         let predecessor = Predecessor { id: old.id(), salt: old.header.salt, sealed_len, last_seq };
         Self { sealed_at, tail, predecessor: Some(predecessor) }
@@ -52,14 +50,14 @@ impl Handover {
     }
 
     pub(super) fn tail_len(&self) -> u64 {
-        self.tail.iter().map(|cached| cached.bytes.len() as u64).sum()
+        self.tail.iter().map(TailBatch::len).sum()
     }
 
     /// The versions of all existing groups, in order of their numbers.
-    pub(super) fn versions(&self, groups: &GroupRegistry) -> Vec<GroupHandover> {
+    pub(super) fn versions(&self, writer: &Writer) -> Vec<GroupHandover> {
         let mut in_tail: BTreeMap<_, Vec<&Undo>> = BTreeMap::new();
-        for (number, undo) in self.tail.iter().flat_map(|cached| cached.undo.iter()) {
-            in_tail.entry(*number).or_default().push(undo);
+        for record in writer.tail.records_after(self.sealed_at.seq) {
+            in_tail.entry(record.number).or_default().push(&record.undo);
         }
         let versions = |log: &Arc<PublishedLog>| {
             let newest = log.version();
@@ -72,7 +70,7 @@ impl Handover {
             let at_seal = at_seal.unwrap_or_else(|| Arc::clone(&newest));
             GroupHandover { log: Arc::clone(log), at_seal, newest }
         };
-        groups.logs().iter().map(versions).collect()
+        writer.groups.logs().iter().map(versions).collect()
     }
 }
 
@@ -88,14 +86,14 @@ pub(super) fn state_row<'a>(log: &PublishedLog, version: &'a Version) -> StateRo
     StateRow { number, key, last_write_seq: version.seq, corruption, state: &version.state }
 }
 
-/// Indexes the tail that was `copied` to `successor`. Returns the batches for the cache, and the
-/// new version of each group that wrote in the tail. `oldest` is the oldest segment that is kept.
+/// Indexes the tail that was `copied` to `successor`. Adds it to `tail`, and returns the new
+/// version of each group that wrote in it. `oldest` is the oldest segment that is kept.
 pub(super) fn replay_tail<'a>(
     groups: &'a [GroupHandover],
-    successor: &Arc<Segment>,
-    copied: Vec<WrittenBatch>,
+    (successor, copied): (&Arc<Segment>, &[TailBatch]),
+    tail: &mut Tail,
     oldest: SegmentId,
-) -> (Vec<CachedBatch>, Vec<(&'a PublishedLog, Version)>) {
+) -> Vec<(&'a PublishedLog, Version)> {
     let writers = groups.iter().filter(|group| group.wrote_in_tail());
     let start = |group: &'a GroupHandover| {
         let mut version = Version::clone(&group.at_seal);
@@ -103,10 +101,9 @@ pub(super) fn replay_tail<'a>(
         (group.log.number, (group, version))
     };
     let mut replayed: BTreeMap<_, _> = writers.map(start).collect();
-    let mut tail = Vec::with_capacity(copied.len());
-    for WrittenBatch { segment, offset, end, seq, bytes } in copied {
-        let mut undo = UndoRecords::default();
-        successor.header.format.for_each_change(&bytes.contiguous(), |number, change| {
+    for batch @ &TailBatch { offset, seq, .. } in copied {
+        tail.push(*batch);
+        successor.header.format.for_each_change(&batch.bytes(successor), |number, change| {
             // Groups that have since been removed are skipped.
             let Some((group, version)) = replayed.get_mut(&number) else { return };
             // For a corrupt group, only rewritten entries are replayed.
@@ -115,10 +112,9 @@ pub(super) fn replay_tail<'a>(
             if !is_corrupt || matches!(change, ReplayedChange::Rewrite(_)) {
                 let after = version.after_copy(&change, seq, offset);
                 let before = std::mem::replace(version, after);
-                undo.push((number, Undo::Version(Arc::new(before))));
+                tail.push_undo(seq, number, Undo::Version(Arc::new(before)));
             }
         });
-        tail.push(CachedBatch { segment, offset, end, seq, bytes, undo, counted: 0 });
     }
     // Only the entries' locations change, so keep the newest state.
     let versions = replayed.into_values().map(|(group, mut version)| {
@@ -130,5 +126,5 @@ pub(super) fn replay_tail<'a>(
         }
         (&*group.log, Version { state: group.newest.state.clone(), ..version })
     });
-    (tail, versions.collect())
+    versions.collect()
 }

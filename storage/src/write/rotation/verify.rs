@@ -11,8 +11,8 @@ use crate::{
     batch::block_start,
     fs::{Access, Dir, File, Fs, read_full, write_full},
     layout::segment_name,
-    read::batch_cache::DurablePoint,
     segment::Segment,
+    stream::offsets::DurablePoint,
     write::rotation::handover::Handover,
 };
 
@@ -43,7 +43,7 @@ pub(super) fn verify_in_place(
         read_direct(&*file, tail, start)?;
         for batch in &next.tail {
             let found = &tail[position(batch.offset)?..position(batch.end)?];
-            if *found != *batch.bytes.contiguous() {
+            if *found != *batch.bytes(segment) {
                 return Ok(false);
             }
         }
@@ -51,12 +51,12 @@ pub(super) fn verify_in_place(
     };
     // A tail that cannot be read from the device is written again.
     if !is_on_device(&mut tail).unwrap_or(false) {
-        // The batch cache does not hold the markers between the batches, so read them from the page
-        // cache. Recovery tolerates their loss, so a read error is ignored.
+        // The ring may lack a marker between the batches, so read those from the page cache.
+        // Recovery tolerates their loss, so a read error is ignored.
         let _ = read_full(&*file, &mut tail, start);
         for batch in &next.tail {
             let range = position(batch.offset)?..position(batch.end)?;
-            tail[range].copy_from_slice(&batch.bytes.contiguous());
+            tail[range].copy_from_slice(&batch.bytes(segment));
         }
         // A torn write is harmless, because it changes no byte of an intact batch.
         let range = position(next.sealed_at.end)?..position(point.end)?;

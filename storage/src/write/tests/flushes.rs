@@ -73,6 +73,6 @@ fn unsynced_batches_may_exceed_the_cache_until_their_sync() {
         }
         assert_eq!(log.durable() > durable, needs_sync);
         log.sync().unwrap();
-        assert!(log.wal().read_shared.recent().held_len() < 16 << 10);
+        assert!(log.wal().writer().tail.memory_use() < 16 << 10);
     }
 }

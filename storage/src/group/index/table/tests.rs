@@ -79,10 +79,17 @@ fn the_extreme_keys_are_valid() {
     assert_same(&table, &model, Index::MAX);
 }
 
+fn own_node_count(node: &Arc<Node<Pair>>) -> usize {
+    match &node.content {
+        _ if Arc::strong_count(node) > 1 => 0,
+        Content::Leaf(_) => 1,
+        Content::Branch(all) => 1 + all.iter().map(|it| own_node_count(&it.node)).sum::<usize>(),
+    }
+}
+
 #[test]
 fn a_change_copies_only_a_few_nodes() {
     let table: Table<Pair> = (0..5000).map(|key| (key, 1)).collect();
-    assert_eq!(table.copied_bytes(), 0);
     let changes: [fn(&mut Table<Pair>); 4] = [
         |table| table.insert((5000, 1)),
         |table| table.insert((77, 2)),
@@ -92,7 +99,8 @@ fn a_change_copies_only_a_few_nodes() {
     for change in changes {
         let mut changed = table.clone();
         change(&mut changed);
-        assert!((1..3000).contains(&changed.copied_bytes()), "{}", changed.copied_bytes());
+        let count = own_node_count(changed.root.as_ref().unwrap());
+        assert!((1..8).contains(&count), "{count}");
     }
 }
 

@@ -137,7 +137,7 @@ fn refill_rejects_wrong_bytes_after_rewrites_and_a_key_rotation() {
             busy.rotate_now().unwrap();
         }
         Body::Entry(1, 2).destroy(&fs, damaged);
-        groups.engine.wal().read_shared.clear_caches();
+        groups.engine.wal().clear_caches();
         (0..12).for_each(|_| busy.reclaim().unwrap());
         assert!(!fs.names(Dir::Root).contains(&segment_name(damaged)), "the payload was abandoned");
         drop((idle, busy));
@@ -258,7 +258,7 @@ fn damage_in_a_long_batch_header_is_neither_returned_nor_rewritten() {
                 _ => find(&checksum.0[..log.mode().checksum_len().max(4)]),
             };
             fs.flip_bit(Dir::Root, &name, at as u64, 0);
-            groups.engine.wal().read_shared.clear_caches();
+            groups.engine.wal().clear_caches();
             groups.carry_now().unwrap();
             let (read, good) = (log.at(2), &entries[1]);
             let is_faulty = matches!(read, Err(Error::Faulty { id }) if id == good.id);

@@ -12,7 +12,7 @@ use crate::{
         stored::{Lost, StoredEntries},
         vectored::EncodedBatch,
     },
-    core::{Core, append::NewBatch, reserve::SpaceRequest},
+    core::{Core, Writer, reserve::SpaceRequest},
     entry::Index,
     envelope::{BlockCompressor, Encoding},
     error::Result,
@@ -23,7 +23,7 @@ use crate::{
         live_batches::{LiveRun, Window},
         published::PublishedLog,
     },
-    stream::WriteLen,
+    stream::{NewBatch, WriteLen},
     write::{admission::lock_for_rewrite, rotation::Rotation},
 };
 
@@ -170,24 +170,24 @@ impl RewriteBatch {
                 .poison("a batch of rewritten entries is malformed".to_owned()));
         };
         let len = bytes.len() as u64;
-        let batch = NewBatch { bytes, marker: None, needs_tag: false, starts_writeback: false };
-        let appended = core.append(&mut writer, batch, |active| {
-            let before = |log: &PublishedLog| Undo::Version(Arc::clone(&log.newest_in(active)));
-            items.iter().map(|item| (item.log.number, before(&item.log))).collect()
-        })?;
+        let appended =
+            writer.append(NewBatch { bytes, marker: None, needs_tag: false, is_wide: false })?;
+        let Writer { stream, tail, .. } = &mut *writer;
         for (item, records) in items.iter().zip(records.chunk_by(|a, b| a.number() == b.number())) {
             debug_assert_eq!(item.log.number, records[0].number(), "each item is another group");
-            let mut after = Version::clone(&item.log.version());
-            for run in records.iter().map(|record| record.run()) {
-                after.record_rewrite(&run, appended.offset);
-                debug_assert_eq!(
-                    after.index.id(run.first.index),
-                    item.log.version().index.id(run.first.index),
-                    "a rewrite changes an entry of group {}",
-                    item.log.number
-                );
-            }
-            item.log.publish(Arc::new(after));
+            item.log.update(stream.active(), |version| {
+                let before = Arc::clone(version);
+                for run in records.iter().map(|record| record.run()) {
+                    Arc::make_mut(version).record_rewrite(&run, appended.offset);
+                    debug_assert_eq!(
+                        version.index.id(run.first.index),
+                        before.index.id(run.first.index),
+                        "a rewrite changes an entry of group {}",
+                        item.log.number
+                    );
+                }
+                tail.push_undo(appended.seq, item.log.number, Undo::Version(before));
+            });
         }
         writer.record_garbage();
         core.announce_writeback(&writer);

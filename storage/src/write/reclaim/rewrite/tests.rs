@@ -103,7 +103,7 @@ fn an_entry_that_stays_unreadable_is_rewritten_without_its_payload() {
     let bytes = fs.read_file(Dir::Root, &name).unwrap();
     let at = bytes.windows(3).position(|bytes| bytes == b"bad").unwrap();
     fs.flip_bit(Dir::Root, &name, at as u64, 0);
-    groups.engine.wal().read_shared.recent().clear();
+    groups.engine.wal().clear_caches();
     for _ in 1..TRIES {
         busy.reclaim().unwrap();
         assert_eq!(groups.list()[0].oldest, Some(old), "it may be read again");
@@ -387,7 +387,7 @@ fn the_size_of_rewritten_entries_is_known_without_reading_them() {
     log.rotate_now().unwrap();
     groups.carry_now().unwrap();
     log.rotate_now().unwrap();
-    log.wal().read_shared.clear_caches();
+    log.wal().clear_caches();
     let reads = fs.count(Call::Read);
     assert_eq!(log.live_bytes(), expected);
     assert_eq!(fs.count(Call::Read), reads);
@@ -522,7 +522,7 @@ fn an_entry_that_is_refilled_during_its_rewrite_is_not_abandoned() {
     let bytes = fs.read_file(Dir::Root, &name).unwrap();
     let at = bytes.windows(entry.payload.len()).position(|bytes| bytes == entry.payload).unwrap();
     fs.flip_bit(Dir::Root, &name, at as u64, 0);
-    wal.read_shared.clear_caches();
+    wal.clear_caches();
     log.at(1).unwrap_err();
 
     let published = log.reader().published;

@@ -190,7 +190,7 @@ fn an_unreadable_entry_keeps_its_segment_and_causes_one_attempt() {
         let bytes = fs.read_file(Dir::Root, &name).unwrap();
         let payload = bytes.windows(KIB).position(|at| at.iter().all(|byte| *byte == 11));
         fs.flip_bit(Dir::Root, &name, payload.unwrap() as u64, 0);
-        log.wal().read_shared.clear_caches();
+        log.wal().clear_caches();
         idle(&log, 20);
         let after = log.incarnation();
         idle(&log, 200);
@@ -200,15 +200,11 @@ fn an_unreadable_entry_keeps_its_segment_and_causes_one_attempt() {
 }
 
 #[test]
-fn an_idle_log_releases_its_cache_unless_it_is_being_read() {
+fn an_idle_log_frees_its_ring() {
     let (_fs, mut log) = create(defaults(), None);
     append(&mut log, 600, 10 * KIB);
-    let cached = || log.wal().read_shared.recent().held_len();
-    for _ in 0..10 {
-        log.at(1).unwrap();
-        idle(&log, 1);
-    }
-    assert!(cached() > 6000 * KIB);
+    let cached = || log.wal().ring_capacity();
+    assert!(cached() > 1000 * KIB);
     idle(&log, 3);
     assert!(cached() <= 256 * KIB);
     assert_eq!(entries(&log).len(), 600);
