@@ -8,7 +8,7 @@ mod rule;
 
 use std::sync::MutexGuard;
 
-use self::rule::{Admission, Obstacle, Prospect, Situation, decide};
+use self::rule::{Admission, Change, Obstacle, Prospect, Situation, decide};
 use crate::{
     core::{
         Reclaimed, Wait, Writer,
@@ -215,23 +215,31 @@ impl PendingWrite<'_> {
         if !matches!(request.class, SpaceClass::Rewrite | SpaceClass::Borrowing) {
             space.record_shortfall(stream, request);
         }
-        // Nothing announces the end of an error, so each write gets one pass of its own.
-        let retries_errors = history.pass_count == 0;
         let is_held = self.rotation.deleter().is_held();
-        let prospect = Prospect {
-            may_wait: self.may_wait(request),
-            is_closing: self.rotation.core().worker_wake.is_stopped(),
-            is_reclaiming: space.disk().is_reclaiming(),
-            has_changed: space.needs_pass(stream, is_held, retries_errors),
-            has_much_garbage: is_freeing
-                || space.has_new_garbage(stream)
-                || space.was_pass_held() && !is_held,
-            is_attempt: self.wait == Wait::No,
-            is_long_and_outdated: space.has_any_new_garbage()
-                && is_long(space.layout(stream), request.len.batch as u64, throttle.live),
-            history,
+        let is_attempt = self.wait == Wait::No;
+        let is_long = is_long(space.layout(stream), request.len.batch as u64, throttle.live);
+        let prospect = if !self.may_wait(request) {
+            Prospect::CannotWait
+        } else if self.rotation.core().worker_wake.is_stopped() {
+            Prospect::Closing
+        } else if space.disk().is_reclaiming() {
+            Prospect::InPass
+        } else if is_attempt && is_long && space.has_any_new_garbage() {
+            Prospect::AfterPass(Change::Outdating)
+        } else if is_freeing || space.has_new_garbage(stream) || space.was_pass_held() && !is_held {
+            Prospect::AfterPass(Change::Large)
+        // Nothing announces the end of an error, so each write gets one pass of its own.
+        } else if space.needs_pass(stream, is_held, history.pass_count == 0) {
+            Prospect::AfterPass(Change::Small)
+        } else {
+            Prospect::AfterPass(Change::None)
         };
-        Box::new(Obstacle::NoSpace(space.with_advice(error), prospect))
+        Box::new(Obstacle::NoSpace {
+            full: space.with_advice(error),
+            prospect,
+            is_attempt,
+            history,
+        })
     }
 
     /// The reclamation that the throttle demands. A write pays once, even if that fails. On a full

@@ -1,20 +1,20 @@
 //! The rule that decides whether a batch is written, waits or fails. It is a pure function, and the
 //! same for every kind of write and every caller.
 //!
-//! A write gets `Full` only if the kernel has just refused its space, and one of these holds:
+//! A write gets `Full` only if the kernel has just refused its space. Before that, it waits for a
+//! number of *passes*, the attempts to reclaim space on a full disk (`write::reclaim`):
 //!
-//! | Reason | Condition |
-//! |---|---|
-//! | No pass can help | The last one has seen the disk as it is, and no segment is being freed |
-//! | Its passes have not helped | [`PASSES_MIN`] have left no room, and there is little new garbage |
-//! | Other writes keep changing the disk, or taking its room | It has had [`PASSES_MAX`] passes |
-//! | It cannot wait for a pass | It is a part of one, or its caller has another way to write it |
+//! | [`Change`] since the last pass | A pass had left it room | Passes | After those, `try_write` |
+//! |---|---|--:|---|
+//! | None | no | 0 | fails |
+//! | Small | no | 2 | fails |
+//! | Large | no | 8 | fails |
+//! | Outdating | no | 8 | blocks |
+//! | None | yes | 0 | fails, or blocks if it has had 8 |
+//! | Any other | yes | 8 | blocks |
 //!
-//! A *pass* is one attempt to reclaim space on a full disk (`write::reclaim`).
-//!
-//! Others can outdate every pass before `try_write` returns to use it. If that has happened
-//! [`PASSES_MAX`] times to a write that has had room, or to a long one, the call continues as a
-//! blocking write. No other way has both a bounded number of attempts and the result of `write`.
+//! It blocks because others have outdated every pass before it returned to use that. No other way has
+//! both a bounded number of attempts and the result of `write`.
 
 use super::{ReclaimStep, SegmentStep, Step};
 use crate::{
@@ -46,25 +46,37 @@ pub(super) struct Situation {
 /// Why a write has no room.
 pub(super) enum Obstacle {
     /// The kernel has refused the space, with this error.
-    NoSpace(Error, Prospect),
+    NoSpace {
+        full: Error,
+        prospect: Prospect,
+        is_attempt: bool,
+        history: History,
+    },
     Failure(Error),
 }
 
 /// What reclamation could do for a write that has no space.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Prospect {
-    pub(super) may_wait: bool,
-    pub(super) is_closing: bool,
-    pub(super) is_reclaiming: bool,
-    /// The last pass has not seen the disk as it is, or has failed before this write asked for one.
-    pub(super) has_changed: bool,
-    /// That change is large: a segment is being freed, a hold has ended, or there is much new garbage.
-    pub(super) has_much_garbage: bool,
-    /// The write is an attempt of `try_write`.
-    pub(super) is_attempt: bool,
-    /// It is so long that a pass costs about as much, and there is any garbage since the last pass.
-    pub(super) is_long_and_outdated: bool,
-    pub(super) history: History,
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Prospect {
+    /// The write is a part of a pass, or its caller has another way to write it.
+    CannotWait,
+    /// A close ends a pass early, which says nothing about the disk.
+    Closing,
+    /// During a pass, entries are held back whether or not they would fit.
+    InPass,
+    AfterPass(Change),
+}
+
+/// How the disk has changed since the last pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    None,
+    /// That pass has not seen the disk as it is, or has failed before this write asked for one.
+    Small,
+    /// A segment is being freed, a hold has ended, or there is much new garbage.
+    Large,
+    /// There is new garbage, and the write is an attempt so long that a pass costs about as much.
+    Outdating,
 }
 
 pub(super) enum Admission {
@@ -89,41 +101,40 @@ pub(super) fn decide(request: SpaceRequest, now: Situation) -> Admission {
         Ok(Room::AfterExtension(_)) => after(SegmentStep::Extension(request)),
         Ok(Room::InSuccessor) => after(SegmentStep::Rotation(now.active, request.class)),
         Ok(Room::AfterReclaim) => after_reclaiming(ReclaimStep::EndOfPass),
-        Err(obstacle) => match *obstacle {
-            Obstacle::NoSpace(full, prospect) => decide_without_space(request, full, prospect),
-            Obstacle::Failure(error) => Admission::Refuse(error),
-        },
+        Err(obstacle) => decide_without_room(request, *obstacle),
     }
 }
 
 #[cold]
-fn decide_without_space(request: SpaceRequest, full: Error, prospect: Prospect) -> Admission {
-    let Prospect { history, has_much_garbage, .. } = prospect;
-    if !prospect.may_wait {
-        return Admission::Refuse(full);
+fn decide_without_room(request: SpaceRequest, obstacle: Obstacle) -> Admission {
+    let (full, prospect, is_attempt, history) = match obstacle {
+        Obstacle::NoSpace { full, prospect, is_attempt, history } => {
+            (full, prospect, is_attempt, history)
+        }
+        Obstacle::Failure(error) => return Admission::Refuse(error),
+    };
+    let change = match prospect {
+        Prospect::CannotWait => return Admission::Refuse(full),
+        Prospect::Closing => return Admission::Refuse(Error::Poisoned { why: CLOSED.to_owned() }),
+        Prospect::InPass => return after_reclaiming(ReclaimStep::EndOfPass),
+        Prospect::AfterPass(change) => change,
+    };
+    let (passes, may_block) = match (change, history.verdict == Verdict::Room) {
+        (Change::None, had_room) => (0, had_room),
+        (Change::Small, false) => (PASSES_MIN, false),
+        (Change::Large, false) => (PASSES_MAX, false),
+        (Change::Outdating, _) | (_, true) => (PASSES_MAX, true),
+    };
+    // A pass that the write has asked for may not have run yet. After one, the write no longer has
+    // to leave room for others.
+    let awaits_pass = history.verdict == Verdict::Pending || request.len.reserved > 0;
+    if awaits_pass || history.pass_count < passes {
+        after_reclaiming(ReclaimStep::Pass)
+    } else if is_attempt && may_block && history.pass_count >= PASSES_MAX {
+        Admission::Block
+    } else {
+        Admission::Refuse(full)
     }
-    // A close ends a pass early, which says nothing about the disk.
-    if prospect.is_closing {
-        return Admission::Refuse(Error::Poisoned { why: CLOSED.to_owned() });
-    }
-    // During a pass, entries are held back whether or not they would fit.
-    if prospect.is_reclaiming {
-        return after_reclaiming(ReclaimStep::EndOfPass);
-    }
-    let is_outdated = prospect.is_attempt && prospect.is_long_and_outdated;
-    let has_much_garbage = has_much_garbage || is_outdated;
-    let is_promising = has_much_garbage || history.verdict == Verdict::Room;
-    let passes_max = if is_promising { PASSES_MAX } else { PASSES_MIN };
-    let may_help = (prospect.has_changed || has_much_garbage) && history.pass_count < passes_max;
-    // After a pass, the write no longer has to leave room for others.
-    if may_help || history.verdict == Verdict::Pending || request.len.reserved > 0 {
-        return after_reclaiming(ReclaimStep::Pass);
-    }
-    let is_overtaken = is_outdated || prospect.is_attempt && history.verdict == Verdict::Room;
-    if is_overtaken && history.pass_count >= PASSES_MAX {
-        return Admission::Block;
-    }
-    Admission::Refuse(full)
 }
 
 const fn after_reclaiming(step: ReclaimStep) -> Admission {
