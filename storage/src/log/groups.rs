@@ -72,11 +72,11 @@ pub struct Groups {
     table: Arc<GroupTable>,
 }
 
-/// Defers the deletion of a directory's files. See [`Groups::hold`].
+/// Defers the deletion of a directory's files. See [`Groups::hold`] and [`Log::hold`].
 #[derive(Debug)]
 #[must_use = "files can be deleted again once the hold is dropped"]
 pub struct Hold {
-    _token: Arc<()>,
+    pub(super) _token: Arc<()>,
 }
 
 /// Information about a group, from [`Groups::list`].

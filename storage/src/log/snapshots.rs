@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Log, Ticket};
+use super::{Log, Ticket, groups::Hold};
 use crate::{
     batch::{Op, SnapshotMark},
     entry::EntryId,
@@ -63,5 +63,14 @@ impl Log {
     pub fn reclaim(&mut self) -> Result<()> {
         self.wal().check_process()?;
         self.wal().reclaimer().reclaim(Instant::now())
+    }
+
+    /// Defers the deletion of segments and snapshots until the result is dropped. It covers the
+    /// whole directory, and has the effects of [`Groups::hold`](crate::Groups::hold).
+    ///
+    /// Writes continue, so a plain copy of the files can still be incomplete. To get a verified
+    /// one, call `hardlog::backup::backup`, which needs no hold.
+    pub fn hold(&self) -> Hold {
+        Hold { _token: self.wal().hold() }
     }
 }

@@ -185,6 +185,24 @@ fn a_segment_keeps_its_length_while_it_is_copied_or_linked() {
     }
 }
 
+#[test]
+fn a_hold_of_a_single_log_keeps_trimmed_segments_until_it_is_dropped() {
+    let disk = SimFs::new(1);
+    let mut log = create(&disk, small());
+    append(&mut log);
+    let hold = log.hold();
+    log.rotate_now().unwrap();
+    append(&mut log);
+    log.trim_prefix(2).unwrap();
+    log.reclaim().unwrap();
+    log.run_worker(SECOND);
+    assert_eq!(segment_len(&disk, 1), MIB);
+
+    drop(hold);
+    log.reclaim().unwrap();
+    assert!(disk.open(Dir::Root, &segment_name(1), Access::Read).is_err());
+}
+
 /// If the successor is destroyed, its predecessor has the only copy of the batches that it copied.
 #[test]
 fn the_newest_sealed_segment_keeps_the_batches_after_its_sealed_length() {
