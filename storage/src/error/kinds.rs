@@ -77,8 +77,12 @@ pub enum Error {
         /// The holder's description from the lock file.
         holder: Option<String>,
     },
-    /// The entry or batch exceeds the size limit. Nothing was written.
-    #[error("entry or batch too large: {len} bytes, the limit is {max}")]
+    /// The entry or batch exceeds [`Options::batch_max`](crate::Options::batch_max), or other data
+    /// exceeds its own size limit. Nothing was written.
+    #[error(
+        "entry or batch too large: {len} bytes, the limit is {max} \
+         (for entries, see Options::batch_max)"
+    )]
     TooLarge {
         /// Bytes needed.
         len: u64,
