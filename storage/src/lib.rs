@@ -5,7 +5,8 @@
 //! corruption and reports what it found.
 //!
 //! A write is visible as soon as it returns, and durable after [`Log::sync`]. Indexes and terms are
-//! `u64`, and the first index is 1.
+//! `u64`, and the first index is 1. For a write-ahead log without Raft, see `docs/without-raft.md`
+//! in the repository.
 //!
 //! # A Raft persister
 //!
@@ -174,7 +175,7 @@
 //! operator puts it back into service with `wal-tool acknowledge-loss DIR`.
 //!
 //! An open does not read the payloads of older segments. A read of a damaged one fails with
-//! [`Error::Corrupt`] or [`Error::Faulty`], and never returns wrong bytes.
+//! [`Error::Corrupt`] or [`Error::Faulty`].
 //!
 //! Not voting until the log has caught up is safe, but no leader is elected if a majority of the
 //! voters do so at once, or if the cluster has only one voter. `hardlog-raft` and the adapters for

@@ -50,6 +50,51 @@ fn the_example_of_a_torn_write_passes_its_checks() {
 }
 
 #[test]
+fn the_page_on_a_log_without_raft_shows_the_example_that_is_tested() {
+    let page = text(&hardlog_tests::repository(), Path::new("docs/without-raft.md"));
+    let shown = page.split("```rust\n").nth(1).and_then(|rest| rest.split("```").next());
+    let example = include_str!("../../storage/examples/without_raft.rs");
+    let code = example.find("\nuse ").and_then(|at| example.get(at + 1..));
+    assert_eq!(shown, code.and_then(|code| code.split("\nfn main").next()));
+    assert!(shown.is_some());
+}
+
+#[test]
+fn the_example_without_raft_replays_its_records_and_its_backup_needs_an_acknowledgement() {
+    let temp_dir = tempfile::tempdir().expect("a temporary directory should be created");
+    let run = |args: &[&str]| {
+        let mut example = Command::new(env!("CARGO_BIN_EXE_without_raft"));
+        example.args(args).current_dir(&temp_dir).output().expect("the example should start")
+    };
+    let replayed = |args: &[&str]| -> Vec<String> {
+        let example = run(args);
+        assert!(example.status.success(), "{args:?}: {example:?}");
+        let stdout = String::from_utf8_lossy(&example.stdout);
+        stdout.lines().filter_map(|line| line.strip_prefix("replay ")).map(str::to_owned).collect()
+    };
+    assert_eq!(run(&["log"]).stderr, b"log holds no log\n");
+    assert!(replayed(&["log", "--init"]).is_empty());
+    assert_eq!(replayed(&["log", "--backup", "copy"]), [r#"2: b"put b 2""#]);
+    assert_eq!(replayed(&["log"]), [r#"4: b"put b 2""#]);
+
+    assert!(run(&["copy"]).stderr.starts_with(b"synced records may be missing"));
+    let (mut copy, _) = hardlog::Log::open(temp_dir.path().join("copy"), hardlog::Options::new())
+        .expect("the backup should open");
+    copy.acknowledge_loss().expect("the loss should be acknowledged");
+    copy.close().expect("the backup should close");
+    assert_eq!(replayed(&["copy"]).last().map(String::as_str), Some(r#"4: b"put b 2""#));
+}
+
+#[test]
+fn the_error_for_an_oversized_entry_names_its_option() {
+    let temp_dir = tempfile::tempdir().expect("a temporary directory should be created");
+    let mut log = hardlog::Log::create(&temp_dir, hardlog::Options::new().batch_max(4096))
+        .expect("the log should be created");
+    let error = log.append_commands(0, [vec![0; 5000]]).expect_err("the entry is too large");
+    assert!(error.to_string().contains("Options::batch_max"), "{error}");
+}
+
+#[test]
 fn the_library_page_lists_every_metric_of_the_engine() {
     let root = hardlog_tests::repository();
     let source = text(&root, Path::new("storage/src/metrics.rs"));

@@ -116,6 +116,20 @@ impl std::fmt::Debug for BaseBackup<'_> {
 /// before the call. Check [`Backup::report`]: a damaged log is copied too. The copy lacks all later
 /// votes, so its first open records [`DataLoss::Vote`](crate::DataLoss::Vote).
 ///
+/// ```
+/// use hardlog::{Log, Options, backup::backup, fs::DiskFs, inspect::Outcome};
+///
+/// # let temp_dir = tempfile::tempdir()?;
+/// # let (dir, backup_dir) = (temp_dir.path().join("log"), temp_dir.path().join("backup"));
+/// let mut log = Log::create(&dir, Options::new())?;
+/// log.append_commands(1, ["set x 1"])?;
+/// log.sync()?;
+///
+/// let copy = backup(&DiskFs::new(&dir), &DiskFs::new(&backup_dir), &mut |_file| {})?;
+/// assert!(matches!(copy.report.outcome_as_copy(), Outcome::Clean | Outcome::Heals));
+/// # Ok::<(), hardlog::Error>(())
+/// ```
+///
 /// # Errors
 /// `Exists` if `to` is not empty; `NotALog`; `Full`. `Io` if a call fails, if `to` lies inside
 /// `from`, or if no attempt produced a copy that verifies. Files may remain in `to` after an error.
