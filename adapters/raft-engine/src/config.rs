@@ -25,7 +25,7 @@ pub struct Config {
     pub recovery_read_block_size: ReadableSize,
     /// No effect.
     pub recovery_threads: usize,
-    /// Any value but 0 turns on [`Options::compression`], for batches of all sizes.
+    /// Any value but 0 turns on [`Options::compression`], whose threshold is always 512 bytes.
     pub batch_compression_threshold: ReadableSize,
     /// No effect.
     pub compression_level: Option<usize>,
