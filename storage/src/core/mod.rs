@@ -35,14 +35,17 @@ use self::{
     wake::Wake,
 };
 use crate::{
-    batch::{Format, groups::state_bytes_of},
+    batch::{
+        Format,
+        groups::{corruption::GroupCorruption, state_bytes_of},
+    },
     entry::LogId,
     envelope::{Codec, Mode},
-    error::{Error, Result},
+    error::{Damage, Error, Evidence, Reason, Result},
     failures::report,
-    fs::{Fs, lock_unpoisoned},
+    fs::{Dir, Fs, lock_unpoisoned},
     group::{GroupList, Version, retention::Retention},
-    layout::SegmentId,
+    layout::{SegmentId, SnapshotName, segment_name},
     options::Options,
     read::published::{PublishedLog, ReadShared},
     segment::Segment,
@@ -220,6 +223,26 @@ impl Core {
     pub(crate) fn sealed_segments(&self) -> Vec<Arc<Segment>> {
         let writer = self.writer();
         writer.stream.chain().iter().filter(|segment| segment.sealed().is_some()).cloned().collect()
+    }
+
+    /// Describes a group's corruption, if any.
+    pub(crate) fn damage_of(&self, log: &PublishedLog) -> Option<Damage> {
+        let GroupCorruption { segment, offset, reason } = log.corruption?;
+        let (dir, name, evidence) = match (reason, log.version().state.mark) {
+            (Reason::MissingSnapshot, Some(mark)) => {
+                let name = SnapshotName::new(log.number, mark.id).file_name();
+                (Dir::Snapshots, name, Evidence::Marked)
+            }
+            _ => {
+                let is_kept = reason == Reason::MissingSegment
+                    || self.writer().stream.chain().iter().any(|kept| kept.id() == segment);
+                let dir = if is_kept { Dir::Root } else { Dir::Quarantine };
+                (dir, segment_name(segment), Evidence::Noted)
+            }
+        };
+        let file = self.fs.root().join(dir.name()).join(name);
+        let group = (log.number != 0).then_some(log.key);
+        Some(Damage { group, ..Damage::new(file, offset, reason, evidence) })
     }
 
     pub(crate) fn codec(&self) -> &Codec {

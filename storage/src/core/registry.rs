@@ -1,15 +1,14 @@
 //! The writer's registry of groups: which ones exist, and which have written since the last marker.
 //!
 //! ```text
-//!   key ──▶ number ──▶ log, whose newest version has the group's last sequence number
-//!                        ╰─▶ links in batches, lists in markers, rows in State
+//!   number ──▶ log, whose newest version has the group's last sequence number
+//!                ╰─▶ links in batches, lists in markers, rows in State
 //! ```
 //!
 //! A single log consists of group 0 only. The writer lock protects the registry.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
+    collections::BTreeSet,
     sync::{Arc, Weak, atomic::Ordering},
 };
 
@@ -17,16 +16,14 @@ use crate::{
     batch::{
         Format,
         groups::{
-            GroupNumber, IDLE_SEQS, NewGroup, SharedState, corruption::GroupCorruption,
-            seq_distance, summary::MarkerSummary, write::GroupOps,
+            GroupNumber, IDLE_SEQS, NewGroup, SharedState, seq_distance, summary::MarkerSummary,
+            write::GroupOps,
         },
     },
     cpu::prefetch::prefetch_at,
     cpu::yielding::yield_if_due,
-    error::{Damage, Evidence, Reason},
-    fs::Dir,
     group::{Effect, GroupList, Version},
-    layout::{SegmentId, SnapshotName, segment_name},
+    layout::SegmentId,
     read::published::{PublishedLog, ReadShared},
     segment::Segment,
     stream::offsets::WriteOffsets,
@@ -34,9 +31,6 @@ use crate::{
 
 /// The most creations that wait for a marker. They fit in its page.
 const UNMARKED_CREATIONS_MAX: usize = 64;
-
-/// Held by a log's handle. No second handle can be acquired while it exists.
-pub(crate) type HandleToken = Arc<()>;
 
 /// The logs of all groups at one time, in the order of their numbers.
 pub(crate) type Logs = Arc<Vec<Arc<PublishedLog>>>;
@@ -72,10 +66,6 @@ pub(crate) struct GroupRegistry {
     /// Group 0 always exists. A task that visits all logs takes a snapshot, which costs the writer
     /// nothing unless it adds or removes a group meanwhile.
     logs: Logs,
-    /// The last handle that was acquired for each group.
-    owners: BTreeMap<GroupNumber, Weak<()>>,
-    /// The numbers of the added groups, by key.
-    keys: BTreeMap<u64, GroupNumber>,
     /// The logs of removed groups that may still have readers.
     removed: Vec<Weak<PublishedLog>>,
     /// The next group number.
@@ -99,11 +89,10 @@ impl GroupRegistry {
         let mut logs: Vec<_> = groups.into_iter().map(publish).collect();
         logs.sort_unstable_by_key(|log| log.number);
         debug_assert_eq!(logs[0].number, 0, "the default log is missing");
-        let keys = logs[1..].iter().map(|log| (log.key, log.number)).collect();
         // A repair by an earlier release may have recorded a number that is in use.
         let unused = logs.last().map_or(1, |last| last.number.saturating_add(1));
         let next = next.unwrap_or(0).max(unused);
-        Self { logs: Arc::new(logs), keys, next, ..Self::default() }
+        Self { logs: Arc::new(logs), next, ..Self::default() }
     }
 
     /// The number of groups, including group 0.
@@ -120,54 +109,9 @@ impl GroupRegistry {
         &self.logs
     }
 
-    /// Describes a group's corruption, if any. `chain` holds the segments in use under `root`.
-    pub(crate) fn damage(
-        &self,
-        number: GroupNumber,
-        root: &Path,
-        chain: &[Arc<Segment>],
-    ) -> Option<Damage> {
-        let log = self.log(number)?;
-        let GroupCorruption { segment, offset, reason } = log.corruption?;
-        let (file, evidence) = match (reason, log.version().state.mark) {
-            (Reason::MissingSnapshot, Some(mark)) => {
-                let name = SnapshotName::new(number, mark.id).file_name();
-                (root.join(Dir::Snapshots.name()).join(name), Evidence::Marked)
-            }
-            _ => {
-                let is_kept = reason == Reason::MissingSegment
-                    || chain.iter().any(|kept| kept.id() == segment);
-                let dir = if is_kept { Dir::Root } else { Dir::Quarantine };
-                (root.join(dir.name()).join(segment_name(segment)), Evidence::Noted)
-            }
-        };
-        let group = (number != 0).then_some(log.key);
-        Some(Damage { group, ..Damage::new(file, offset, reason, evidence) })
-    }
-
     /// The log of an existing group.
     pub(crate) fn log(&self, number: GroupNumber) -> Option<&Arc<PublishedLog>> {
         self.logs.get(self.position_of(number)).filter(|log| log.number == number)
-    }
-
-    /// The number of the group with this key.
-    pub(crate) fn find(&self, key: u64) -> Option<GroupNumber> {
-        self.keys.get(&key).copied()
-    }
-
-    /// Acquires a group's handle. `None` if the group does not exist or its handle is in use.
-    pub(crate) fn acquire(
-        &mut self,
-        number: GroupNumber,
-    ) -> Option<(Arc<PublishedLog>, HandleToken)> {
-        let log = Arc::clone(self.log(number)?);
-        let last = self.owners.entry(number).or_default();
-        if last.strong_count() > 0 {
-            return None;
-        }
-        let owner = HandleToken::default();
-        *last = Arc::downgrade(&owner);
-        Some((log, owner))
     }
 
     /// Allocates `count` consecutive group numbers and returns the first, or `None` if exhausted.
@@ -286,7 +230,6 @@ impl GroupRegistry {
         debug_assert!(self.log(number).is_none(), "group number {number} is assigned twice");
         let at = self.position_of(number);
         Arc::make_mut(&mut self.logs).insert(at, Arc::clone(log));
-        self.keys.insert(log.key, number);
         self.created.push((number, created));
     }
 
@@ -296,8 +239,6 @@ impl GroupRegistry {
         for number in numbers {
             let at = self.position_of(number);
             if let Some(gone) = self.logs.get(at).filter(|log| log.number == number) {
-                self.owners.remove(&number);
-                self.keys.remove(&gone.key);
                 self.removed.push(Arc::downgrade(gone));
                 positions.push(at);
             }

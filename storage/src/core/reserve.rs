@@ -34,7 +34,6 @@ use crate::{
     fs::{Fs, OUT_OF_INODES},
     group::SpaceClass,
     options::Options,
-    read::published::ReadShared,
     space::{
         Layout,
         disk::{DiskEvent, DiskState},

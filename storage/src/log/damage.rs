@@ -1,5 +1,7 @@
 //! The methods of [`Log`] for entries that were lost or whose payloads are damaged.
 
+use std::sync::Arc;
+
 use super::{Log, Ticket};
 use crate::{
     batch::{Batch, Op},
@@ -8,6 +10,8 @@ use crate::{
     error::{Error, InvalidBatch, Result},
     hard_state::data_loss::DataLoss,
     open::truncated_snapshots,
+    read::{LogReader, published::PublishedLog},
+    write::Wal,
 };
 
 /// # Lost and faulty entries
@@ -98,49 +102,52 @@ impl Log {
         self.wal().prepare_refill(Wait::Yes)?;
         self.put_large(&[Op::Refill(entry.clone())])
     }
+}
 
-    /// Rejects refills whose payload differs from the original entry's, and records the damage
-    /// that the others repair. With `Wait::No`, that may fail with `WouldBlock`. Also removes the
-    /// snapshots that must not outlive the record of a loss.
-    pub(super) fn prepare_ops(&self, ops: &[Op<'_>], wait: Wait) -> Result<()> {
-        let mut has_refill = false;
-        let mut of_faulty = Vec::new();
-        for op in ops {
-            if matches!(op, Op::AcknowledgeLoss) {
-                truncated_snapshots::remove_lost(self.wal(), &self.reader.published, ops)?;
-            }
-            let Op::Refill(entry) = op else { continue };
-            has_refill = true;
-            if self.check_refill(entry)? {
-                of_faulty.push(entry);
-            }
+/// Rejects refills whose payload differs from the original entry's, and records the damage that the
+/// others repair. With `Wait::No`, that may fail with `WouldBlock`. Also removes the snapshots that
+/// must not outlive the record of a loss.
+pub(super) fn prepare_ops(
+    wal: &Wal,
+    log: &Arc<PublishedLog>,
+    ops: &[Op<'_>],
+    wait: Wait,
+) -> Result<()> {
+    let mut has_refill = false;
+    let mut of_faulty = Vec::new();
+    for op in ops {
+        if matches!(op, Op::AcknowledgeLoss) {
+            truncated_snapshots::remove_lost(wal, log, ops)?;
         }
-        if has_refill {
-            self.reader.published.confirm_copies(&of_faulty)?;
-            self.wal().prepare_refill(wait)?;
+        let Op::Refill(entry) = op else { continue };
+        has_refill = true;
+        if check_refill(log, entry)? {
+            of_faulty.push(entry);
         }
-        Ok(())
     }
+    if has_refill {
+        log.confirm_copies(&of_faulty)?;
+        wal.prepare_refill(wait)?;
+    }
+    Ok(())
+}
 
-    /// Rejects a refill whose payload is known to differ from the original entry's. Returns whether
-    /// that entry is faulty.
-    fn check_refill(&self, entry: &Entry) -> Result<bool> {
-        let index = entry.id.index;
-        let faulty = self.reader.published.faulty_entry(index);
-        let differs = match faulty {
-            Some(faulty) => faulty.id == entry.id && !faulty.matches(entry),
-            None => match self.at(index) {
-                Ok(found) => {
-                    found.id == entry.id && !self.reader.published.is_same_entry(&found, entry)
-                }
-                // The entry may be intact, and there is nothing to compare the refill with.
-                Err(e @ Error::Io { .. }) => return Err(e),
-                Err(_) => false,
-            },
-        };
-        if differs {
-            return Err(Error::Invalid(InvalidBatch::OtherBytes(index)));
-        }
-        Ok(faulty.is_some_and(|faulty| faulty.id == entry.id))
+/// Rejects a refill whose payload is known to differ from the original entry's. Returns whether that
+/// entry is faulty.
+fn check_refill(log: &Arc<PublishedLog>, entry: &Entry) -> Result<bool> {
+    let index = entry.id.index;
+    let faulty = log.faulty_entry(index);
+    let differs = match faulty {
+        Some(faulty) => faulty.id == entry.id && !faulty.matches(entry),
+        None => match (LogReader { published: Arc::clone(log) }).at(index) {
+            Ok(found) => found.id == entry.id && !log.is_same_entry(&found, entry),
+            // The entry may be intact, and there is nothing to compare the refill with.
+            Err(e @ Error::Io { .. }) => return Err(e),
+            Err(_) => false,
+        },
+    };
+    if differs {
+        return Err(Error::Invalid(InvalidBatch::OtherBytes(index)));
     }
+    Ok(faulty.is_some_and(|faulty| faulty.id == entry.id))
 }

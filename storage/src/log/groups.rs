@@ -226,8 +226,8 @@ impl Groups {
         let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
         let existing = keys.iter().copied().find(|&key| self.table.find(key).is_ok());
         if let Some(key) = duplicate.or(existing) {
-            if let Ok(group) = self.table.find(key) {
-                self.table.check_intact(group.reader.published.number)?;
+            if let Ok(log) = self.table.find(key) {
+                self.table.check_intact(&log)?;
             }
             return Err(Error::Group { key, why: GroupError::Exists });
         }
@@ -235,9 +235,9 @@ impl Groups {
             return Ok(None);
         }
         let wal = self.engine.wal();
-        let default_log =
-            wal.writer().groups.log(0).filter(|log| log.corruption.is_none()).cloned();
-        if default_log.is_some_and(|log| log.version().state.loss == Some(DataLoss::Vote)) {
+        if wal.group0.corruption.is_none()
+            && wal.group0.version().state.loss == Some(DataLoss::Vote)
+        {
             return Err(Error::Group { key: keys[0], why: GroupError::MaybeLost });
         }
         let format = wal.writer().format();
@@ -266,7 +266,8 @@ impl Groups {
         };
         let parts: Vec<_> = logs.iter().map(created).collect();
         let written = write(wal, BatchWrite { logs: &logs, parts: &parts });
-        self.table.refresh(keys);
+        let added = logs.into_iter().filter(|log| log.seq() > 0);
+        self.table.by_key_mut().extend(added.map(|log| (log.key, Arc::clone(log))));
         written.map(Some)
     }
 
@@ -276,9 +277,9 @@ impl Groups {
     /// # Errors
     /// `Group` if the key is unknown or the handle is in use; `Corrupt` if the group is corrupt.
     pub fn get(&self, key: u64) -> Result<Log> {
-        let group = self.table.find(key)?;
-        self.table.check(&group)?;
-        Ok(self.table.lock(&group)?.into_log())
+        let log = self.table.find(key)?;
+        self.table.check(&log)?;
+        Log::of(&self.engine, log)
     }
 
     /// Repeats the reads of a group that have failed with an I/O error, until each has succeeded or
@@ -289,7 +290,7 @@ impl Groups {
     /// `Group` if the key is unknown.
     pub fn retry_failed_reads(&self, key: u64) -> Result<()> {
         let wal = self.engine.wal();
-        self.table.find(key)?.reader.published.resolve_failed_reads(|pause| wal.fs.wait(pause));
+        self.table.find(key)?.resolve_failed_reads(|pause| wal.fs.wait(pause));
         Ok(())
     }
 
@@ -298,8 +299,9 @@ impl Groups {
     /// # Errors
     /// `Group` with key 0 if the handle is in use; `Corrupt` if the log needs `wal-tool repair`.
     pub fn default_log(&self) -> Result<Log> {
-        self.table.check_intact(0)?;
-        Log::of(&self.engine, 0).ok_or(Error::Group { key: 0, why: GroupError::InUse })
+        let log = &self.engine.wal().group0;
+        self.table.check_intact(log)?;
+        Log::of(&self.engine, Arc::clone(log))
     }
 
     /// Returns a handle with which any thread can write to groups by key.
@@ -335,18 +337,19 @@ impl Groups {
         }
         let groups: Vec<_> = keys.iter().map(|&key| self.table.find(key)).collect::<Result<_>>()?;
         // No other thread can write to the groups or get their handles during the removal.
-        let locked = self.table.lock_all(&groups)?;
-        let logs: Vec<_> = groups.iter().map(|group| &group.reader.published).collect();
+        let owners: Vec<_> = groups.iter().map(|log| log.lock_owner()).collect::<Result<_>>()?;
+        let logs: Vec<_> = groups.iter().collect();
         let removal = |log: &PublishedLog| GroupOps { is_destroyed: true, ..group_ops(log, &[]) };
         let parts: Vec<_> = logs.iter().map(|log| removal(log)).collect();
         let write = BatchWrite { logs: &logs, parts: &parts };
-        let written = self.engine.wal().write_groups(write, Wait::Yes);
-        self.table.refresh(&keys);
-        for group in locked {
-            // A thread that waits for the lock must not find the handle of a removed group.
-            group.discard();
+        let seq = self.engine.wal().write_groups(write, Wait::Yes)?;
+        let mut by_key = self.table.by_key_mut();
+        for (key, mut owner) in keys.iter().zip(owners) {
+            by_key.remove(key);
+            *owner = None;
         }
-        self.wait(written?)
+        drop(by_key);
+        self.wait(seq)
     }
 
     /// Writes batches to several groups atomically, also across a crash. The changes are visible
@@ -398,13 +401,17 @@ impl Groups {
     ) -> Result<Ticket> {
         self.engine.wal().check_process()?;
         let changes: OneOrMany<_> = parts.into_iter().collect();
-        for (log, _) in changes.iter() {
+        for (log, batch) in changes.iter() {
+            if !batch.is_empty() && !Arc::ptr_eq(&log.engine, &self.engine) {
+                return Err(Error::Invalid(InvalidBatch::OtherDirectory));
+            }
             log.reader.published.prefetch();
         }
         for (log, _) in changes.iter() {
             log.reader.published.prefetch_version();
         }
-        write_parts(&self.engine, changes.iter().map(|(log, batch)| (&**log, &*batch.ops)), space)
+        let parts = changes.iter().map(|(log, batch)| (&log.reader.published, &*batch.ops));
+        write_parts(self.engine.wal(), parts, space)
     }
 
     /// Durably clears [`Log::data_loss`] and [`Log::maybe_lost`] in all groups, normally with one
@@ -458,10 +465,7 @@ impl Groups {
         let added = logs.iter().filter(|log| log.number != 0);
         let info = |log: &Arc<PublishedLog>| {
             let Version { state, index, .. } = &*log.version();
-            let damage = log.corruption.and_then(|_| {
-                let writer = wal.writer();
-                writer.groups.damage(log.number, wal.fs.root(), writer.stream.chain())
-            });
+            let damage = wal.damage_of(log);
             GroupInfo {
                 key: log.key,
                 window: (state.first, state.next),
@@ -523,24 +527,20 @@ impl Groups {
     }
 }
 
-/// Writes the operations on several logs of `engine` as one batch. The caller has the exclusive use
+/// Writes the operations on several logs of `wal` as one batch. The caller has the exclusive use
 /// of each log.
 fn write_parts<'a>(
-    engine: &Arc<Engine>,
-    changes: impl ExactSizeIterator<Item = (&'a Log, &'a [Op<'a>])>,
+    wal: &Wal,
+    changes: impl ExactSizeIterator<Item = (&'a Arc<PublishedLog>, &'a [Op<'a>])>,
     space: Space,
 ) -> Result<Ticket> {
     let mut logs = OneOrMany::with_capacity(changes.len());
     let mut parts = OneOrMany::with_capacity(changes.len());
     for (log, ops) in changes.filter(|(_, ops)| !ops.is_empty()) {
-        if !Arc::ptr_eq(&log.engine, engine) {
-            return Err(Error::Invalid(InvalidBatch::OtherDirectory));
-        }
-        log.prepare_ops(ops, Wait::Yes)?;
-        parts.push(group_ops(&log.reader.published, ops));
-        logs.push(&log.reader.published);
+        super::damage::prepare_ops(wal, log, ops, Wait::Yes)?;
+        parts.push(group_ops(log, ops));
+        logs.push(log);
     }
-    let wal = engine.wal();
     if logs.is_empty() {
         return Ok(Ticket::new(wal, wal.writer().stream.offsets().seq()));
     }

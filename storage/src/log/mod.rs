@@ -29,14 +29,14 @@ use std::{fmt, sync::Arc};
 use self::engine::Engine;
 pub use self::{appender::Appender, future::Durable, syncer::Syncer};
 use crate::{
-    batch::{Op, groups::GroupNumber},
-    core::{Wait, registry::HandleToken},
+    batch::Op,
+    core::Wait,
     directory::check_no_other_store,
     error::{Error, Result},
     fs::Fs,
     open::{self, Opened, report::RecoveryReport},
     options::Options,
-    read::LogReader,
+    read::{LogReader, published::PublishedLog},
     write::Wal,
 };
 
@@ -106,19 +106,21 @@ pub struct Log {
     reader: LogReader,
     engine: Arc<Engine>,
     /// Ensures that a log has only one handle.
-    owner: HandleToken,
+    owner: Arc<()>,
 }
 
 impl Log {
     fn of_new((engine, report): (Arc<Engine>, RecoveryReport)) -> (Self, RecoveryReport) {
-        let log = Self::of(&engine, 0).expect("a new engine has no other handle");
+        let log = Self::of(&engine, Arc::clone(&engine.wal().group0))
+            .expect("a new engine has no other handle");
         (log, report)
     }
 
     /// Acquires a group's handle. `None` if the group does not exist or its handle is in use.
-    fn of(engine: &Arc<Engine>, number: GroupNumber) -> Option<Self> {
-        let (published, owner) = engine.wal().writer().groups.acquire(number)?;
-        Some(Self { reader: LogReader { published }, engine: Arc::clone(engine), owner })
+    fn of(engine: &Arc<Engine>, published: Arc<PublishedLog>) -> Result<Self> {
+        let owner = Arc::default();
+        *published.lock_owner()? = Some(Arc::downgrade(&owner));
+        Ok(Self { reader: LogReader { published }, engine: Arc::clone(engine), owner })
     }
 
     pub(crate) fn wal(&self) -> &Arc<Wal> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Appender, Log, Syncer, Ticket};
+use super::{Appender, Log, Syncer, Ticket, damage::prepare_ops};
 use crate::{
     batch::{Batch, Class, Op, slot_value::SlotValue, split_to_fit},
     core::Wait,
@@ -204,7 +204,7 @@ impl Log {
     /// visible, but may appear after a crash. The same holds for `Full`, if the file system failed
     /// in the middle of the write and no later write has succeeded. `Poisoned`.
     pub fn write(&mut self, batch: &Batch) -> Result<Ticket> {
-        self.prepare_ops(&batch.ops, Wait::Yes)?;
+        prepare_ops(self.wal(), &self.reader.published, &batch.ops, Wait::Yes)?;
         self.put(&batch.ops)
     }
 
@@ -218,7 +218,7 @@ impl Log {
         if batch.is_empty() {
             return Ok(self.written());
         }
-        self.prepare_ops(&batch.ops, Wait::Yes)?;
+        prepare_ops(self.wal(), &self.reader.published, &batch.ops, Wait::Yes)?;
         self.put_large(&batch.ops)
     }
 
@@ -254,7 +254,7 @@ impl Log {
         if batch.is_empty() {
             return Ok(self.written());
         }
-        let prepared = self.prepare_ops(&batch.ops, Wait::No);
+        let prepared = prepare_ops(self.wal(), &self.reader.published, &batch.ops, Wait::No);
         let seq =
             prepared.and_then(|()| self.wal().write(&self.reader.published, &batch.ops, Wait::No));
         if matches!(seq, Err(Error::WouldBlock)) {

@@ -166,16 +166,15 @@ fn restricting_loss(log: &PublishedLog) -> Option<(Option<u64>, DataLoss)> {
 
 /// Reports the groups that are corrupt, have faulty entries or may have lost their tail.
 fn unhealthy_groups(wal: &Wal) -> Vec<GroupReport> {
-    let writer = wal.writer();
     let report = |log: &Arc<PublishedLog>| {
-        let damage = writer.groups.damage(log.number, wal.fs.root(), writer.stream.chain());
+        let damage = wal.damage_of(log);
         let maybe_lost = log.version().state.maybe_lost;
         let faulty: Vec<EntryId> = log.faulty_entries().into_iter().map(|entry| entry.id).collect();
         let is_healthy = damage.is_none() && maybe_lost.is_none() && faulty.is_empty();
         let key = (log.number != 0).then_some(log.key);
         (!is_healthy).then_some(GroupReport { key, damage, maybe_lost, faulty })
     };
-    writer.groups.logs().iter().filter_map(report).collect()
+    wal.logs().iter().filter_map(report).collect()
 }
 
 /// The changes that an open makes to the files that it has found.

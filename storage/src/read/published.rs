@@ -11,7 +11,8 @@ use std::{
     fmt,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
@@ -24,6 +25,7 @@ use crate::{
     cpu::prefetch::prefetch_shared_at,
     entry::LogId,
     envelope::{Codec, Mode},
+    error::{Error, GroupError, Result},
     group::{GroupEntry, Version},
     options::{OnDamage, Options},
     read::{
@@ -94,6 +96,9 @@ impl ReadShared {
     }
 }
 
+/// Refers to a token in the group's last handle. `None` once the group has been removed.
+pub(crate) type Owner = Option<Weak<()>>;
+
 /// The state shared by the writer and the readers of one log.
 // The fields that every write needs come first; see `prefetch`.
 #[repr(C)]
@@ -108,6 +113,9 @@ pub(crate) struct PublishedLog {
     /// Where the group was last put in the list of writers of `core::registry`.
     pub(crate) writer_position: AtomicUsize,
     pub(crate) number: GroupNumber,
+    owner: Mutex<Owner>,
+    /// Set once the uncommitted entries that an open has found were searched for faulty ones.
+    pub(crate) checked: OnceLock<()>,
     /// The mode of the codec. Reads treat a section of any other mode as corrupt.
     pub(crate) mode: Mode,
     /// The application's ID for the group. 0 for group 0.
@@ -138,8 +146,24 @@ impl PublishedLog {
             slots_address: AtomicUsize::new(newest.state.slots.shared_address()),
             newest: RwLock::new(newest),
             writer_position: AtomicUsize::new(0),
+            owner: Mutex::new(Some(Weak::new())),
+            checked: OnceLock::new(),
             faulty: FaultyEntries::default(),
         }
+    }
+
+    /// Takes the right to write to the group, after any write by key that is using it.
+    ///
+    /// # Errors
+    /// `Group` if the group's handle exists, or the group has been removed.
+    pub(crate) fn lock_owner(&self) -> Result<MutexGuard<'_, Owner>> {
+        let owner = self.owner.lock().unwrap_or_else(PoisonError::into_inner);
+        let why = match &*owner {
+            Some(handle) if handle.strong_count() == 0 => return Ok(owner),
+            Some(_) => GroupError::InUse,
+            None => GroupError::Unknown,
+        };
+        Err(Error::Group { key: self.key, why })
     }
 
     /// Returns the locations of previously read entries in sealed segments. Only group 0 caches them,

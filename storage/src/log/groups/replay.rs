@@ -1,7 +1,5 @@
 //! The call that reads many groups at once.
 
-use std::sync::Arc;
-
 use super::Groups;
 use crate::{entry::Index, read::replay::Replay};
 
@@ -42,8 +40,8 @@ impl Groups {
         starts: impl IntoIterator<Item = (u64, I)>,
     ) -> Replay {
         let find = |key| {
-            let log = Arc::clone(&self.table.find(key)?.reader.published);
-            log.corruption.map_or(Ok(()), |_| self.table.check_intact(log.number)).map(|()| log)
+            let log = self.table.find(key)?;
+            self.table.check_intact(&log).map(|()| log)
         };
         let mut starts: Vec<_> =
             starts.into_iter().map(|(key, start)| (key, start.into())).collect();

@@ -1,16 +1,15 @@
 //! Writes batches that are addressed by key, from any thread.
 //!
-//! A write borrows each group's handle from `table`, and then takes the path of `Groups::write`.
+//! A write locks each of its groups, and then takes the path of `Groups::write`.
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
 use super::{Space, batch::GroupBatch, table::GroupTable, write_parts};
 use crate::{
     batch::Op,
-    entry::Index,
     error::Result,
     log::{Syncer, Ticket},
-    read::LogReader,
+    read::{LogReader, published::PublishedLog},
 };
 
 /// Writes to the groups of a directory by key, from any number of threads.
@@ -124,15 +123,14 @@ impl GroupWriter {
     pub fn write(&self, batch: &GroupBatch) -> Result<Ticket> {
         let table = &*self.table;
         table.engine.wal().check_process()?;
-        let groups = table.find_all(batch.parts().map(|(key, _)| key), batch.group_count())?;
-        let locked = table.lock_all(&groups)?;
-        let mut changes = Vec::with_capacity(locked.len());
-        for (group, (_, batch)) in locked.iter().zip(batch.parts()) {
-            let log = group.log();
-            let version = log.reader.published.newest();
-            changes.push((log, without_empty_truncations(&batch.ops, version.state.next)));
+        let logs = table.find_all(batch.parts().map(|(key, _)| key), batch.group_count())?;
+        debug_assert!(logs.is_sorted_by(|a, b| a.key < b.key), "another order could deadlock");
+        let mut locked = Vec::with_capacity(logs.len());
+        for (log, (_, batch)) in logs.iter().zip(batch.parts()) {
+            locked.push((log.lock_owner()?, without_empty_truncations(&batch.ops, log)));
         }
-        write_parts(&table.engine, changes.iter().map(|(log, ops)| (*log, &**ops)), Space::Free)
+        let changes = logs.iter().zip(&locked).map(|(log, (_, ops))| (log, &**ops));
+        write_parts(table.engine.wal(), changes, Space::Free)
     }
 
     /// Returns a reader of the group `key`, even if its [`Log`](crate::Log) is held elsewhere. Only
@@ -143,9 +141,9 @@ impl GroupWriter {
     /// # Errors
     /// `Group` if the key is unknown; `Corrupt` if the group is corrupt.
     pub fn reader(&self, key: u64) -> Result<LogReader> {
-        let group = self.table.find(key)?;
-        self.table.check(&group)?;
-        Ok(group.reader.clone())
+        let published = self.table.find(key)?;
+        self.table.check(&published)?;
+        Ok(LogReader { published })
     }
 
     /// A handle with which any thread can wait for durability.
@@ -167,17 +165,22 @@ impl fmt::Debug for GroupWriter {
     }
 }
 
-/// Borrows `ops` for a log whose next index is `next`, and omits the truncations that remove
+/// Borrows the `ops` for `log`, and omits the truncations that remove
 /// nothing. Most calls of [`GroupBatch::replace_tail`] thus cost no more than an append.
 ///
 /// After an invalid operation, `next` may be wrong. That operation then fails the whole batch.
-fn without_empty_truncations<'a>(ops: &'a [Op<'a>], mut next: Index) -> Cow<'a, [Op<'a>]> {
+fn without_empty_truncations<'a>(ops: &'a [Op<'a>], log: &PublishedLog) -> Cow<'a, [Op<'a>]> {
+    let truncates = |ops: &[Op<'_>]| ops.iter().any(|op| matches!(op, Op::TruncateFrom(_)));
+    if !truncates(ops) {
+        return Cow::Borrowed(ops);
+    }
+    let mut next = log.newest().state.next;
     // The usual Ready starts with its only truncation, and so needs no copy.
     let ops = match ops {
         [Op::TruncateFrom(from), rest @ ..] if *from == next => rest,
         _ => ops,
     };
-    if !ops.iter().any(|op| matches!(op, Op::TruncateFrom(_))) {
+    if !truncates(ops) {
         return Cow::Borrowed(ops);
     }
     let mut kept = Vec::with_capacity(ops.len());

@@ -233,7 +233,7 @@ fn a_key_that_is_added_again_names_the_new_group() {
     let looked_up = groups.table.find(0).unwrap();
     groups.remove(0).unwrap();
     groups.add(0).unwrap();
-    assert_eq!(group_error(groups.table.lock(&looked_up)), GroupError::Unknown);
+    assert_eq!(group_error(looked_up.lock_owner()), GroupError::Unknown);
     writer.write(&first_entries(&[0])).unwrap();
     assert_eq!(terms(&writer, 0), [1]);
     assert!(matches!(old.at(1), Err(Error::Trimmed { .. })));
