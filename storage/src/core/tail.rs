@@ -9,7 +9,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::Writer;
 use crate::{
-    batch::groups::GroupNumber,
+    batch::{PAGE, groups::GroupNumber},
     group::{Version, index::rewritten::SegmentRelease, undo::Undo},
     layout::SegmentId,
     segment::Segment,
@@ -59,6 +59,8 @@ pub(crate) struct Tail {
     records: VecDeque<UndoRecord>,
     /// The memory of `records`.
     records_len: u64,
+    /// The first batch that ends in the same page as the last one. No tail starts after it.
+    first_in_page: u64,
 }
 
 /// Versions that may keep a deleted file open. Closing that is slow, so drop them outside of locks.
@@ -67,7 +69,7 @@ pub(crate) type Released = Vec<Arc<Version>>;
 impl Tail {
     pub(crate) fn new(base: DurablePoint, is_complete: bool) -> Self {
         let (batches, records) = (VecDeque::new(), VecDeque::new());
-        Self { base, is_complete, batches, records, records_len: 0 }
+        Self { base, is_complete, batches, records, records_len: 0, first_in_page: 0 }
     }
 
     /// Starts again after the State of a successor, and keeps the memory.
@@ -80,7 +82,17 @@ impl Tail {
     #[inline(always)]
     pub(crate) fn push(&mut self, batch: TailBatch) {
         debug_assert!(self.batches.back().is_none_or(|last| last.end <= batch.offset), "{batch:?}");
+        if self.batches.back().is_none_or(|last| last.end.div_ceil(PAGE) < batch.end.div_ceil(PAGE))
+        {
+            self.first_in_page = batch.seq;
+        }
         self.batches.push_back(batch);
+    }
+
+    /// Whether every tail with the last batch also has the batch `seq`.
+    #[inline(always)]
+    pub(crate) const fn is_beside_last(&self, seq: u64) -> bool {
+        seq >= self.first_in_page
     }
 
     /// Records what the batch `seq` replaces in a group.

@@ -495,6 +495,12 @@ impl EntryIndex {
         self.sealed.first().is_some_and(|span| span.live_end <= first)
     }
 
+    /// Whether a trim to `first` changes nothing that the active segment's index file will hold.
+    pub(super) fn trims_only_spans(&self, first: Index) -> bool {
+        let drops_run = self.runs.iter().nth(1).is_some_and(|second| second.first <= first);
+        !drops_run && self.refills.is_empty() && self.rewritten.is_empty()
+    }
+
     /// Removes all entries before `first`.
     pub(crate) fn trim(&mut self, first: Index) {
         if let Some(span) = self.sealed.at_or_before(first) {

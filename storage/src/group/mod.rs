@@ -29,7 +29,6 @@ use crate::{
         },
         hard_state::GroupHardState,
         packed::is_packed,
-        slots::Slots,
         state::LogState,
         vectored::EncodedBatch,
     },
@@ -170,14 +169,14 @@ impl Effect {
         matches!(self.changes, Changes::One(Change::Entries(_)))
     }
 
-    /// Whether [`undo::Undo::End`] can revert this effect on a version with this `index`.
+    /// Whether [`undo::Undo::Ends`] can revert this effect on the version `before`.
     #[inline(always)]
-    fn moves_only_the_end(&self, index: &EntryIndex) -> bool {
-        let continues_last_run = |change: &Change| match change {
-            Change::Entries(run) => index.continues_last_run(run.first),
+    fn moves_only_the_ends(&self, before: &Version) -> bool {
+        self.changes.iter().all(|change| match change {
+            Change::Entries(run) => before.index.continues_last_run(run.first),
+            Change::Trim(to, _) => *to < before.state.next && before.index.trims_only_spans(*to),
             _ => false,
-        };
-        self.changes.iter().all(continues_last_run)
+        })
     }
 
     /// The stored length of the payloads that the batch appends to the group.

@@ -2,7 +2,7 @@
 //!
 //! A rotation after a failed write needs each group's log as of the point at which the segment is
 //! sealed, so the writer keeps an [`Undo`] for each group of each batch. Most batches only move
-//! the end of a log. Their record is a few numbers, which lets the writer update the version in
+//! the ends of a log. Their record is a few numbers, which lets the writer update the version in
 //! place instead of copying it.
 
 use std::sync::Arc;
@@ -21,12 +21,17 @@ pub(crate) enum Undo {
     /// The whole version. For a group that the batch creates, it is an empty log.
     Version(Arc<Version>),
     /// The batch changed nothing but these fields.
-    End(VersionEnd),
+    Ends(VersionEnds),
 }
 
-/// The parts of a version that an append in the last term, a hard state or a slot can change.
+/// The parts of a version that an append in the last term, a trim, a hard state or a slot can change.
+///
+/// The sealed spans that a trim has dropped are not restored. The successor repeats that trim before
+/// anyone can read its index.
 #[derive(Clone, Debug)]
-pub(crate) struct VersionEnd {
+pub(crate) struct VersionEnds {
+    first: Index,
+    prev: Option<EntryId>,
     next: Index,
     last: Option<EntryId>,
     hard_state: HardState,
@@ -38,14 +43,20 @@ pub(crate) struct VersionEnd {
 }
 
 impl Undo {
-    /// Returns the record for applying `effect` to `before`.
+    /// Returns the record for applying `effect` to `before`. If the group `has_record` since the last
+    /// point at which the segment could be sealed, it may need no other.
     #[inline(always)]
-    pub(crate) fn of(before: &Arc<Version>, effect: &Effect) -> Self {
+    pub(crate) fn of(before: &Arc<Version>, effect: &Effect, has_record: bool) -> Option<Self> {
         let Version { state, index, seq } = &**before;
-        if !effect.moves_only_the_end(index) {
-            return Self::Version(Arc::clone(before));
+        if !effect.moves_only_the_ends(before) {
+            return Some(Self::Version(Arc::clone(before)));
         }
-        Self::End(VersionEnd {
+        if has_record {
+            return None;
+        }
+        Some(Self::Ends(VersionEnds {
+            first: state.first,
+            prev: state.prev,
             next: state.next,
             last: state.last,
             hard_state: state.hard_state,
@@ -53,24 +64,26 @@ impl Undo {
             slot_bytes: state.slots.bytes_replaced_by(&effect.after.slots),
             seq: *seq,
             index: index.end(),
-        })
+        }))
     }
 
     /// Returns the version, if the record holds one.
     pub(crate) const fn version(&self) -> Option<&Arc<Version>> {
         match self {
             Self::Version(version) => Some(version),
-            Self::End(_) => None,
+            Self::Ends(_) => None,
         }
     }
 
     /// Returns the version before a group's batches. `records` holds the records of all of its
     /// batches since then, oldest first, and `newest` is its current version.
     pub(crate) fn revert(records: &[&Self], newest: &Arc<Version>) -> Version {
-        // Between the first record and this version, only the end of the log has moved.
+        // Between the first record and this version, only the ends of the log have moved.
         let later = records.iter().find_map(|record| record.version()).unwrap_or(newest);
         let mut version = Version::clone(later);
-        if let Some(Self::End(end)) = records.first() {
+        if let Some(Self::Ends(end)) = records.first() {
+            version.state.first = end.first;
+            version.state.prev = end.prev;
             version.state.next = end.next;
             version.state.last = end.last;
             version.state.hard_state = end.hard_state;
@@ -91,7 +104,7 @@ impl Undo {
             Self::Version(version) => {
                 VERSION_LEN + version.state.slots.bytes_replaced_by(&Slots::EMPTY)
             }
-            Self::End(end) => end.slot_bytes,
+            Self::Ends(end) => end.slot_bytes,
         };
         NUMBER_LEN + size_of::<Self>() + referenced
     }

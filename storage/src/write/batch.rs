@@ -227,7 +227,9 @@ impl Writer {
         self.groups.record_write(log, seq);
         let active = self.stream.active();
         log.update(active, |version| {
-            self.tail.push_undo(seq, log.number, Undo::of(version, effect));
+            if let Some(undo) = Undo::of(version, effect, self.tail.is_beside_last(version.seq)) {
+                self.tail.push_undo(seq, log.number, undo);
+            }
             Arc::make_mut(version).apply(effect, seq, offset);
         });
         if let Some(created) = part.created {

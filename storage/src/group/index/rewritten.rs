@@ -93,6 +93,10 @@ impl SegmentRelease {
 }
 
 impl RewrittenRuns {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the run that contains `index`.
     pub(super) fn at(&self, index: Index) -> Option<&StoredRun> {
         self.0.at_or_before(index).filter(|(_, run)| index < run.next)
@@ -288,7 +292,7 @@ impl EntryIndex {
     /// Drops the spans that overlap `range` and whose entries from `first` on have all been
     /// rewritten.
     pub(super) fn release_rewritten(&mut self, first: Index, range: Range<Index>) {
-        if self.rewritten.0.is_empty() {
+        if self.rewritten.is_empty() {
             return;
         }
         let mut from = self.sealed.at_or_before(range.start).map_or(range.start, Item::key);

@@ -20,11 +20,6 @@ fn fail_next_write(fs: &SimFs) {
     fs.inject(Fault::once(When::Kind(Call::Write, fs.count(Call::Write)), Effect::Fail(EIO)));
 }
 
-/// The records of the group's batches in the active segment.
-fn records(log: &Log) -> Vec<Undo> {
-    log.wal().writer().tail.records_after(0).map(|record| record.undo.clone()).collect()
-}
-
 fn random_batch(log: &Log, term: &mut u64, rng: &mut Rng) -> Batch {
     let commit = log.hard_state().commit;
     let next = log.next_log_index();
@@ -43,9 +38,8 @@ fn random_batch(log: &Log, term: &mut u64, rng: &mut Rng) -> Batch {
 }
 
 #[test]
-fn reverting_any_number_of_batches_restores_the_version_before_them() {
+fn reverting_any_tail_restores_the_version_before_it() {
     let (_groups, mut log) = create();
-    let skipped = records(&log).len();
     let published = Arc::clone(&log.reader().published);
     let mut rng = Rng::new(7);
     let mut term = 1;
@@ -55,13 +49,16 @@ fn reverting_any_number_of_batches_restores_the_version_before_them() {
         let batch = random_batch(&log, &mut term, &mut rng);
         log.write(&batch).unwrap();
     }
-    let records = records(&log).split_off(skipped);
-    let whole = records.iter().filter(|record| record.version().is_some()).count();
-    assert!((20..100).contains(&whole), "{whole} of the records hold a version");
-    let records: Vec<&Undo> = records.iter().collect();
-    for (at, expected) in versions.iter().enumerate() {
-        let reverted = Undo::revert(&records[at..], &published.version());
-        assert_eq!(format!("{reverted:?}"), format!("{expected:?}"), "before batch {at}");
+    let writer = log.wal().writer();
+    let records_after = |seq| writer.tail.records_after(seq).map(|it| &it.undo).collect::<Vec<_>>();
+    let all = records_after(versions[0].seq);
+    let whole = all.iter().filter(|record| record.version().is_some()).count();
+    assert!(whole >= 20 && (whole + 20..120).contains(&all.len()), "{whole} of {}", all.len());
+    for limit in (0..writer.stream.offsets().end()).step_by(4096) {
+        let seq = writer.tail.since(limit).0.seq;
+        let Some(expected) = versions.iter().find(|version| version.seq == seq) else { continue };
+        let reverted = Undo::revert(&records_after(seq), &published.version());
+        assert_eq!(format!("{reverted:?}"), format!("{expected:?}"), "after batch {seq}");
     }
 }
 
