@@ -41,16 +41,13 @@ impl PublishedLog {
         location: &RowLocation<'_>,
     ) -> Option<StoredEntry> {
         let lone = location.lone()?;
-        let offset = location.row.offset.into();
-        if !location.segment.verify_batch(offset).ok()? {
-            return None;
-        }
         let (payload, payload_crc) = if lone.plain().is_empty() {
+            location.segment.verify_batch(location.row.offset.into()).ok()?.then_some(())?;
             (Bytes::new(), crc::hash(&[]))
         } else if lone.has_blocks() {
             self.read_from_block(location, lone)?
         } else {
-            let batch = BatchBytes::at(location);
+            let batch = BatchBytes::at(location, location.segment.header.recycled)?;
             if location.segment.header.recycled {
                 batch.prefix(BATCH_HEADER_LEN)?;
             }
@@ -65,10 +62,12 @@ impl PublishedLog {
     fn read_from_block(&self, location: &RowLocation<'_>, lone: LoneEntry) -> Option<(Bytes, u32)> {
         let cache = &self.shared.neighbors;
         let key = (location.segment.id(), location.row.offset);
-        if let Some(found) = cache.get(key, lone) {
+        if location.segment.verified.contains(key.1.into())
+            && let Some(found) = cache.get(key, lone)
+        {
             return Some(found);
         }
-        let batch = BatchBytes::at(location);
+        let batch = BatchBytes::at(location, true)?;
         let plain = lone.plain();
         let block = batch.block_of(lone)?;
         let extent = block.locate(plain.clone());
@@ -88,11 +87,23 @@ impl PublishedLog {
 struct BatchBytes<'a> {
     segment: &'a Segment,
     offset: u64,
+    /// The result of a first read, which may cover the whole batch.
+    start: Vec<u8>,
 }
 
 impl<'a> BatchBytes<'a> {
-    fn at(location: &RowLocation<'a>) -> Self {
-        Self { segment: location.segment, offset: location.row.offset.into() }
+    /// Returns the batch of a row, if its digest passes. If that or `needs_prefix` would take a second
+    /// read, a short batch is read whole.
+    fn at(location: &RowLocation<'a>, needs_prefix: bool) -> Option<Self> {
+        let (segment, offset) = (&**location.segment, location.row.offset.into());
+        let is_read =
+            segment.mapped().is_none() && (needs_prefix || !segment.verified.contains(offset));
+        let mut start = vec![0; if is_read { segment.whole_batch_len(0) } else { 0 }];
+        let len = segment.contents().read_at(&mut start, offset).ok()?;
+        start.truncate(len);
+        let is_verified =
+            segment.verify_in_memory(offset, || &start) || segment.verify_batch(offset).ok()?;
+        is_verified.then_some(Self { segment, offset, start })
     }
 
     /// Returns the bytes in `range` if they match their CRC.
@@ -116,6 +127,9 @@ impl<'a> BatchBytes<'a> {
     /// Returns a `range` of the batch that is no longer than a block.
     fn get(&self, range: Range<usize>) -> Option<Cow<'_, [u8]>> {
         let len = Some(range.len()).filter(|&len| len <= LONE_BLOCK_LEN_MAX)?;
+        if let Some(bytes) = self.start.get(range.clone()) {
+            return Some(bytes.into());
+        }
         let start = self.offset + range.start as u64;
         if let Some(map) = self.segment.mapped() {
             return Some(map.get(usize::try_from(start).ok()?..)?.get(..len)?.into());

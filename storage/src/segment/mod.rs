@@ -61,6 +61,9 @@ pub(crate) const FILL_STEP: u64 = 64 << 10;
 /// The maximum number of bytes zero-filled in one step.
 const FILL_MAX: u64 = 1 << 20;
 
+/// See [`Segment::whole_batch_len`].
+const SHORT_BATCH_LEN_MAX: usize = 6 << 10;
+
 /// A segment file that has been renamed into the log directory.
 #[derive(Debug)]
 pub(crate) struct Segment {
@@ -89,6 +92,8 @@ pub(crate) struct Segment {
     /// Whether reads must go to the device, and so may not use `map`.
     bypasses_cache: AtomicBool,
     scattered_reads: ScatteredReads,
+    /// See [`Self::record_end`].
+    mean_batch_len: AtomicU64,
     ring: RwLock<Ring>,
     /// The number of [`recent::ActiveSegment`]s.
     active_count: AtomicUsize,
@@ -135,6 +140,7 @@ impl Segment {
             map: OnceLock::new(),
             bypasses_cache: AtomicBool::new(false),
             scattered_reads: ScatteredReads::default(),
+            mean_batch_len: AtomicU64::new(0),
             ring: RwLock::new(Ring::at(u64::MAX)),
             active_count: AtomicUsize::new(0),
             verified: VerifiedBatches::new(ReadContext::of(&header, 0).relies_on_digests()),
@@ -237,6 +243,7 @@ impl Segment {
     pub(crate) fn seal(&self, len: u64, last_seq: u64) {
         let is_first = self.sealed_end.set(SealedEnd { len, last_seq }).is_ok();
         debug_assert!(is_first, "segment {} is sealed again, at {len}", self.id());
+        self.record_end(len, last_seq);
         if self.created_by_process {
             // Its pages will leave the cache, and the disk may have lost one of their writes.
             self.verified.check_again();
@@ -247,6 +254,23 @@ impl Segment {
             self.allocated.fetch_max(self.file.len().unwrap_or(0), Ordering::Relaxed);
         }
         self.mark_read_only();
+    }
+
+    /// Records that the batches up to `last_seq` end at `end`, for [`Self::whole_batch_len`].
+    pub(crate) fn record_end(&self, end: u64, last_seq: u64) {
+        let count = last_seq.saturating_sub(self.header.predecessor.map_or(0, |it| it.last_seq));
+        let len = end.saturating_sub(self.header.initial_synced_len);
+        self.mean_batch_len.store(len.checked_div(count).unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// The length of a read for a batch of which the reader needs about `own_len` bytes. If the
+    /// segment's batches are longer than that but still short, it probably covers all of one, which
+    /// takes less time than a second read.
+    pub(crate) fn whole_batch_len(&self, own_len: usize) -> usize {
+        match usize::try_from(self.mean_batch_len.load(Ordering::Relaxed)) {
+            Ok(mean) if (own_len..=SHORT_BATCH_LEN_MAX).contains(&mean) => 2 * mean,
+            _ => own_len,
+        }
     }
 
     /// Marks the file as read-only, which allows the file system layer to close it between reads.

@@ -443,6 +443,7 @@ impl Stream {
             format!("{by:?} includes batches that are still buffered from {buffered:?}")
         })?;
         self.offsets.record_sync(by);
+        self.active().record_end(by.end, by.seq);
         self.write_window = self.options.write_window;
         let proven = self.offsets.synced_marker_seq();
         self.ensure(proven <= by.seq, || format!("batch {proven} counts as proven after {by:?}"))

@@ -5,8 +5,8 @@
 //! read is cheapest. Otherwise the row's batches are read on their own. These sizes are only
 //! estimates: the reader continues if a read turns out too short.
 //!
-//! Such a read needs the header and all sections of a batch. If many groups share one batch, each
-//! of them therefore reads about 56 bytes for every other group in it.
+//! Such a read needs the header and all sections of a batch. If many groups share a long batch, each
+//! of them therefore reads about 56 bytes for every other group in it. A short one is read whole.
 
 use super::{EntryIndex, IndexRow, ROW_BYTES, RowLocation, row_of};
 use crate::{batch::RUN_OVERHEAD_MAX, entry::Index};
@@ -54,11 +54,12 @@ impl RowLocation<'_> {
         self.batch_len(if has_few_entries { self.row.estimated_bytes() } else { 0 })
     }
 
-    /// Returns the length of one batch with the row's entries and `bytes` of their payloads.
+    /// Returns the length of a read for one batch with the row's entries and `bytes` of their payloads.
     fn batch_len(&self, bytes: u64) -> usize {
         let checksum = self.segment.header.mode().checksum_len() as u64;
         let table = (self.next - self.row.first).saturating_mul(ENTRY_OVERHEAD + checksum);
-        usize::try_from(table.saturating_add(BATCH_OVERHEAD + bytes)).unwrap_or(usize::MAX)
+        let len = table.saturating_add(BATCH_OVERHEAD + bytes);
+        self.segment.whole_batch_len(usize::try_from(len).unwrap_or(usize::MAX))
     }
 }
 
