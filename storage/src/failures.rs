@@ -1,6 +1,6 @@
 //! Reports the failures of background tasks, which no caller sees.
 //!
-//! Each failure is counted. A task is retried many times a second, so the pause between its
+//! Each failure is counted. A task is retried at least once a second, so the pause between its
 //! warnings doubles for as long as it keeps failing.
 
 use std::{

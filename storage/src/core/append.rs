@@ -57,6 +57,8 @@ pub(crate) struct Activity {
     write_count: u64,
     /// The write offset at which a write last woke the worker.
     last_wake: u64,
+    /// The worker may sleep until its next audit, so the next write or sync has to wake it.
+    pub(crate) is_worker_resting: bool,
 }
 
 impl Activity {
@@ -78,7 +80,7 @@ impl Activity {
         if due {
             self.last_wake = at;
         }
-        due
+        std::mem::take(&mut self.is_worker_resting) || due
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) mod throttle;
 pub(crate) mod wake;
 mod writeback;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use self::{
     append::Activity,
@@ -32,7 +32,7 @@ use self::{
     reserve::SpaceReserve,
     tail::Tail,
     throttle::Throttle,
-    wake::Wake,
+    wake::{OnDemandThread, Wake},
 };
 use crate::{
     batch::{
@@ -70,10 +70,9 @@ pub(crate) struct Core {
     pub(crate) group0: Arc<PublishedLog>,
     pub(crate) watermark: Watermark,
     pub(crate) worker_wake: Arc<Wake>,
-    /// Wakes the thread that syncs ahead of the application, if that is not the worker.
-    pub(crate) writeback_wake: OnceLock<Arc<Wake>>,
-    /// Interrupts the scrubber's pauses when the log is closed.
-    pub(crate) scrub_wake: Wake,
+    /// Runs the steps that `try_write` has queued, and syncs ahead of the application.
+    pub(crate) request_thread: Arc<OnDemandThread>,
+    pub(crate) scrub_thread: Arc<OnDemandThread>,
 }
 
 /// The state that the writer lock protects: what the admission of a batch reads, and what its
@@ -160,8 +159,8 @@ impl Core {
             read_shared,
             group0,
             worker_wake,
-            writeback_wake: OnceLock::new(),
-            scrub_wake: Wake::default(),
+            request_thread: Arc::default(),
+            scrub_thread: Arc::default(),
         }
     }
 
@@ -197,6 +196,13 @@ impl Core {
             // The log was closed, or has logged why it is poisoned.
             Ok(()) | Err(Error::Poisoned { .. }) => {}
             Err(e) => report(&*self.fs, task, &e),
+        }
+    }
+
+    /// Wakes one of the log's threads, and reports it if that cannot be started.
+    pub(crate) fn wake(&self, thread: &Arc<OnDemandThread>) {
+        if let Err(e) = thread.run() {
+            report(&*self.fs, "start a thread", &e);
         }
     }
 

@@ -85,6 +85,10 @@ impl Core {
         writer.stream.synced(covered)?;
         let evicted = writer.evict();
         self.watermark.advance(covered.seq);
+        if std::mem::take(&mut writer.activity.is_worker_resting) {
+            // An idle marker may be due now.
+            self.worker_wake.now();
+        }
         let proven = writer.stream.offsets().synced_marker_seq();
         if writer.retention.prove(proven) {
             on_release(writer);

@@ -1,11 +1,13 @@
-//! An interruptible sleep, which signals new work or shutdown to a background thread.
+//! Signals work or shutdown to a background thread, and starts the threads that run only on demand.
 
 use std::{
-    sync::{Condvar, Mutex, PoisonError},
+    fmt, io,
+    sync::{Arc, Condvar, Mutex, OnceLock, PoisonError},
+    thread::{self, JoinHandle},
     time::Duration,
 };
 
-use crate::fs::lock_unpoisoned as lock;
+use crate::{fs::lock_unpoisoned as lock, stream::watermark::THREAD_IDLE_MAX};
 
 /// Wakes or stops a sleeping thread.
 #[derive(Debug, Default)]
@@ -41,15 +43,101 @@ impl Wake {
         lock(&self.state).stopped
     }
 
-    /// Sleeps until woken, for at most `pause`. Returns false once stopped.
-    pub(crate) fn wait(&self, pause: Duration) -> bool {
+    /// Sleeps until woken or stopped, for at most `pause`.
+    pub(crate) fn wait(&self, pause: Duration) -> WaitEnd {
         let state = lock(&self.state);
         let idle = |state: &mut WakeState| !state.is_woken && !state.stopped;
         let (mut state, _) = self
             .changed
             .wait_timeout_while(state, pause, idle)
             .unwrap_or_else(PoisonError::into_inner);
-        state.is_woken = false;
-        !state.stopped
+        match std::mem::take(&mut state.is_woken) {
+            _ if state.stopped => WaitEnd::Stopped,
+            true => WaitEnd::Woken,
+            false => WaitEnd::TimedOut,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitEnd {
+    Woken,
+    TimedOut,
+    Stopped,
+}
+
+/// A thread that runs a task whenever it is woken, and exits after [`THREAD_IDLE_MAX`] without work.
+///
+/// INVARIANT: a wake-up and the decision to exit both hold `handle`, so a wake-up either reaches
+/// the running thread or starts another one.
+#[derive(Default)]
+pub(crate) struct OnDemandThread {
+    pub(crate) wake: Wake,
+    /// The name of the thread, and its task. Unset in a log without threads.
+    task: OnceLock<(&'static str, Box<dyn Fn() + Send + Sync>)>,
+    handle: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl OnDemandThread {
+    /// Sets the task. The thread keeps `owner` alive only while it runs that task.
+    pub(crate) fn assign<T: Send + Sync + 'static>(
+        &self,
+        name: &'static str,
+        owner: &Arc<T>,
+        task: fn(&T),
+    ) {
+        let owner = Arc::downgrade(owner);
+        let task = move || owner.upgrade().iter().for_each(|owner| task(owner));
+        self.task.get_or_init(|| (name, Box::new(task)));
+    }
+
+    /// Has the task run once more, and starts the thread if necessary.
+    ///
+    /// # Errors
+    /// If the thread cannot be started. The next call tries again.
+    pub(crate) fn run(self: &Arc<Self>) -> io::Result<()> {
+        let mut handle = lock(&self.handle);
+        self.wake.now();
+        if let Some(&(name, _)) = self.task.get()
+            && handle.is_none()
+            && !self.wake.is_stopped()
+        {
+            let this = Arc::clone(self);
+            *handle = Some(thread::Builder::new().name(name.into()).spawn(move || this.serve())?);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        lock(&self.handle).is_some()
+    }
+
+    /// Waits for the thread to exit, after [`Wake::stop`].
+    pub(crate) fn join(&self) {
+        let handle = lock(&self.handle).take();
+        // The panic hook has already reported a panic, and durability does not depend on the task.
+        let _ = handle.map(JoinHandle::join);
+    }
+
+    fn serve(&self) {
+        let (_, task) = self.task.get().expect("only a thread with a task is started");
+        loop {
+            match self.wake.wait(THREAD_IDLE_MAX) {
+                WaitEnd::Woken => task(),
+                WaitEnd::Stopped => return,
+                WaitEnd::TimedOut => {
+                    let mut handle = lock(&self.handle);
+                    if !self.wake.is_woken() {
+                        return *handle = None;
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl fmt::Debug for OnDemandThread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.wake.fmt(f)
     }
 }

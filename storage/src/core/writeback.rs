@@ -2,7 +2,7 @@
 //! so that it does not have to wait for the write window.
 //!
 //! With many groups, one task of the background worker can outlast that window. The request thread
-//! therefore does this if it is running, and the worker only otherwise.
+//! therefore does this, and the worker only while that thread is not running.
 //!
 //! On Linux, starting writeback early lets the disk work while the application fills the write
 //! window, so that the next sync has little left to do.
@@ -17,10 +17,8 @@ const EARLY_SYNC_LEN_MIN: u64 = 1 << 20;
 impl Core {
     /// Wakes the request thread if writeback or a sync is due.
     pub(crate) fn announce_writeback(&self, writer: &Writer) {
-        if let Some(wake) = self.writeback_wake.get()
-            && (writer.stream.is_writeback_due() || self.is_sync_due(writer))
-        {
-            wake.now();
+        if writer.stream.is_writeback_due() || self.is_sync_due(writer) {
+            self.wake(&self.request_thread);
         }
     }
 

@@ -307,7 +307,6 @@ impl Groups {
     /// Returns a handle with which any thread can write to groups by key.
     #[must_use]
     pub fn writer(&self) -> GroupWriter {
-        self.engine.start_request_thread();
         GroupWriter { table: Arc::clone(&self.table) }
     }
 

@@ -1,43 +1,95 @@
 //! Reports a stalled disk: a query on each handle, a gauge and a warning.
 //!
-//! The monitor has its own thread because the other threads block on a stalled disk.
+//! The monitor has its own thread because the other threads block on a stalled disk. It does no I/O
+//! and takes no lock of a log, so one thread serves all logs of the process.
 
-use std::time::Duration;
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, Mutex, OnceLock, Weak},
+    time::Duration,
+};
 
 use super::Syncer;
-use crate::{core::wake::Wake, metrics, write::Wal};
+use crate::{
+    core::wake::OnDemandThread,
+    fs::{Process, lock_unpoisoned as lock},
+    metrics,
+    stream::stall::PendingIo,
+    write::Wal,
+};
 
-const INTERVAL: Duration = Duration::from_millis(500);
 /// The age at which the first warning is logged. Warnings repeat whenever the age has doubled.
 const STALL: Duration = Duration::from_secs(1);
 
-/// The monitor thread. Runs until `wake` is stopped.
-pub(super) fn run(wal: &Wal, wake: &Wake) {
-    let mut threshold = STALL;
-    let mut previous = Duration::ZERO;
-    metrics::oldest_pending_io(previous);
-    while wake.wait(INTERVAL) {
-        let age = wal.read_shared.pending_io.oldest().unwrap_or_default();
-        // All logs in a process share the gauge. Set it only after a change, so that an idle log
-        // does not overwrite the value of a stalled one.
-        if age != previous {
-            metrics::oldest_pending_io(age);
-        }
-        if age >= threshold {
-            let log = wal.fs.root().display();
-            tracing::warn!(
-                %log,
-                ?age,
-                "a write or sync is stalled and blocks commits; check the disk"
-            );
-            threshold = 2 * age;
-        } else if age < STALL {
-            threshold = STALL;
-        }
-        previous = age;
+/// The directory and the pending I/O of a log, once it is open.
+type Watched = OnceLock<(PathBuf, Arc<PendingIo>)>;
+
+/// The monitor watches a log for as long as this exists.
+pub(super) struct Watch(Arc<Watched>);
+
+impl Watch {
+    /// Starts the monitor's thread, unless it is running.
+    pub(super) fn new() -> io::Result<Self> {
+        static CURRENT: Mutex<Option<Arc<Monitor>>> = Mutex::new(None);
+        let mut current = lock(&CURRENT);
+        // A forked child lacks the thread of its parent's monitor, which may have held a lock.
+        current.take_if(|monitor| monitor.process.check().is_err());
+        let monitor = Arc::clone(current.get_or_insert_default());
+        drop(current);
+        let watched = Arc::default();
+        lock(&monitor.logs).push((Arc::downgrade(&watched), STALL));
+        monitor.thread.assign("hardlog-monitor", &monitor, Monitor::run);
+        monitor.thread.run().map(|()| Self(watched))
     }
-    if !previous.is_zero() {
-        metrics::oldest_pending_io(Duration::ZERO);
+
+    pub(super) fn begin(&self, wal: &Wal) {
+        self.0.get_or_init(|| (wal.fs.root().to_owned(), Arc::clone(&wal.read_shared.pending_io)));
+    }
+}
+
+#[derive(Default)]
+struct Monitor {
+    process: Process,
+    /// Each log, with the age at which its next warning is due.
+    logs: Mutex<Vec<(Weak<Watched>, Duration)>>,
+    thread: Arc<OnDemandThread>,
+}
+
+impl Monitor {
+    /// Runs until all logs are closed.
+    fn run(&self) {
+        while !lock(&self.logs).is_empty() {
+            let age = self.check();
+            metrics::oldest_pending_io(age);
+            // I/O that has not started yet cannot count as stalled any sooner.
+            std::thread::sleep(if age.is_zero() { STALL } else { STALL / 2 });
+        }
+    }
+
+    /// Logs the warnings that are due, and returns the age of the oldest I/O of all logs.
+    fn check(&self) -> Duration {
+        let mut oldest = Duration::ZERO;
+        let mut stalled = Vec::new();
+        lock(&self.logs).retain_mut(|(watched, threshold)| {
+            let Some(watched) = watched.upgrade() else { return false };
+            let Some((root, pending_io)) = watched.get() else { return true };
+            let age = pending_io.oldest().unwrap_or_default();
+            if age >= *threshold {
+                stalled.push((root.clone(), age));
+                *threshold = 2 * age;
+            } else if age < STALL {
+                *threshold = STALL;
+            }
+            oldest = oldest.max(age);
+            true
+        });
+        // The subscriber may write to the stalled disk, which must not block the open of another log.
+        for (root, age) in stalled {
+            let log = root.display();
+            tracing::warn!(%log, ?age, "a write or sync is stalled and blocks commits; check the disk");
+        }
+        oldest
     }
 }
 
@@ -51,9 +103,34 @@ impl Syncer {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, mpsc::channel};
+    use std::sync::mpsc::channel;
 
-    use crate::{Log, Options, fs::sim::SimFs};
+    use super::*;
+    use crate::{
+        Log, Options, failures::event_counter::EventCounter, fs::sim::SimFs, stream::stall::IoSlot,
+    };
+
+    #[test]
+    fn a_stall_of_one_log_is_reported_once_whatever_the_others_do() {
+        let options = Options::new().segment_size(64 << 10).background(false);
+        let log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        let monitor = Monitor::default();
+        let [closed, opening, stalled, idle] = [(); 4].map(|()| Watch(Arc::default()));
+        let all = [&closed, &opening, &stalled, &idle];
+        // The first warning is due at any age.
+        let first = Duration::from_nanos(1);
+        lock(&monitor.logs).extend(all.map(|watch| (Arc::downgrade(&watch.0), first)));
+        drop(closed);
+        stalled.begin(log.wal());
+        idle.0.set((PathBuf::new(), Arc::new(PendingIo::new()))).unwrap();
+        let io = log.wal().read_shared.pending_io.begin(IoSlot::Sync);
+        std::thread::sleep(Duration::from_millis(1));
+        let warnings = EventCounter::new(tracing::Level::WARN);
+        warnings.observe(|| assert!(!monitor.check().is_zero()));
+        drop(io);
+        warnings.observe(|| assert!(monitor.check().is_zero()));
+        assert_eq!((warnings.take(), lock(&monitor.logs).len()), (1, 3));
+    }
 
     #[test]
     fn every_call_of_a_write_sync_or_rotation_is_visible_while_it_runs() {

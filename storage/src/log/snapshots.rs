@@ -7,6 +7,7 @@ use crate::{
     batch::{Op, SnapshotMark},
     entry::EntryId,
     error::Result,
+    fs::lock_unpoisoned,
     layout::SnapshotName,
     snapshot::SnapshotStore,
 };
@@ -58,11 +59,19 @@ impl Log {
     /// files that they have made obsolete. On a full disk it also rewrites the live entries of
     /// groups until there is room for new entries or nothing more can be freed.
     ///
+    /// Without [`Options::background`](crate::Options::background), it also checks the log's files
+    /// and frees what an idle log does not need. Each call counts as one idle second: the second call
+    /// after the log was last used releases its cache and spare descriptors, and the third shrinks a
+    /// small log.
+    ///
     /// # Errors
     /// `Io`, `Full`, `Poisoned`.
     pub fn reclaim(&mut self) -> Result<()> {
         self.wal().check_process()?;
-        self.wal().reclaimer().reclaim(Instant::now())
+        if self.wal().options.background {
+            return self.wal().reclaimer().reclaim(Instant::now());
+        }
+        lock_unpoisoned(&self.engine.worker).reclaim(self.wal())
     }
 
     /// Defers the deletion of segments and snapshots until the result is dropped. It covers the

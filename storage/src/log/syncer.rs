@@ -2,12 +2,13 @@
 //!
 //! `stream::watermark` queues the waiters and decides which thread syncs.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, thread};
 
-use super::{Ticket, engine::spawn};
+use super::Ticket;
 use crate::{
     core::Wait,
     error::{Error, Result},
+    failures::report,
     write::Wal,
 };
 
@@ -126,8 +127,10 @@ impl Syncer {
     /// Starts the sync thread. If that fails, serves the queued callbacks on the calling thread.
     fn start_sync_thread(&self) {
         let wal = Arc::clone(&self.wal);
-        // Not joined: it exits once the log is closed and the last callback has run.
-        if spawn("hardlog-sync", move || wal.watermark.run_thread(&|| wal.sync())).is_none() {
+        // Not joined: it exits by itself, after the last callback has run.
+        let builder = thread::Builder::new().name("hardlog-sync".to_owned());
+        if let Err(e) = builder.spawn(move || wal.watermark.run_thread(&|| wal.sync())) {
+            report(&*self.wal.fs, "start a thread", &e);
             self.wal.watermark.cancel_thread();
             self.wal.watermark.serve_callbacks(&|| self.wal.sync());
         }

@@ -1,24 +1,14 @@
 //! Hidden calls with which deterministic tests run the tasks of the background threads.
 
-use std::{
-    sync::PoisonError,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::Log;
 use crate::{
     error::Result,
+    fs::lock_unpoisoned,
     group::SpaceClass,
     maintenance::scrub::{Scrubber, snapshots},
-    write::worker::Worker,
 };
-
-/// The background worker's state and its simulated clock.
-#[derive(Debug)]
-pub(super) struct ManualWorker {
-    state: Worker,
-    now: Instant,
-}
 
 impl Log {
     /// Writes an idle marker now. Returns false if it does not fit. For tests.
@@ -54,13 +44,9 @@ impl Log {
     /// It is meant for logs opened with `Options::manual_worker`.
     #[doc(hidden)]
     pub fn run_worker(&self, elapsed: Duration) {
-        let mut worker = self.engine.manual_worker.lock().unwrap_or_else(PoisonError::into_inner);
-        let ManualWorker { state, now } = worker.get_or_insert_with(|| {
-            let now = Instant::now();
-            ManualWorker { state: Worker::new(now), now }
-        });
-        *now += elapsed;
-        state.run_tasks(self.wal(), *now);
+        let mut worker = lock_unpoisoned(&self.engine.worker);
+        let now = worker.advance_clock(elapsed);
+        worker.run_tasks(self.wal(), now);
     }
 
     /// Runs only the steps that `try_write` has requested, as the request thread does.

@@ -12,7 +12,7 @@ use crate::{
     batch::{Batch, Class, Op, slot_value::SlotValue, split_to_fit},
     core::Wait,
     entry::{Entry, EntryId, Index, Term},
-    error::{Error, Result},
+    error::Result,
     hard_state::HardState,
     write::batch::{BatchWrite, group_ops},
 };
@@ -257,9 +257,6 @@ impl Log {
         let prepared = prepare_ops(self.wal(), &self.reader.published, &batch.ops, Wait::No);
         let seq =
             prepared.and_then(|()| self.wal().write(&self.reader.published, &batch.ops, Wait::No));
-        if matches!(seq, Err(Error::WouldBlock)) {
-            self.engine.start_request_thread();
-        }
         Ok(Ticket::new(self.wal(), seq?))
     }
 
@@ -269,11 +266,7 @@ impl Log {
     /// As [`Log::try_write`].
     #[doc(hidden)]
     pub fn try_reserve(&self, len: u64) -> Result<()> {
-        let reserved = self.wal().reserve(len, Wait::No);
-        if matches!(reserved, Err(Error::WouldBlock)) {
-            self.engine.start_request_thread();
-        }
-        reserved
+        self.wal().reserve(len, Wait::No)
     }
 
     /// Creates an [`Appender`] for the log's current term.
@@ -317,7 +310,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::{Options, error::InvalidBatch, fs::sim::SimFs, hard_state::HardStateError};
+    use crate::{Error, Options, error::InvalidBatch, fs::sim::SimFs, hard_state::HardStateError};
 
     fn log() -> Log {
         let options = Options::new().segment_size(64 << 10).background(false);

@@ -11,6 +11,9 @@
 //! them. That also holds after a restart, but a rewrite still takes a good cached copy.
 //!
 //! Segments take turns with the marked snapshots (`snapshots`), within the same rate.
+//!
+//! The scrubber has its own thread, because a read of a bad sector can take very long. The
+//! background worker starts that thread when work is due.
 
 mod schedule;
 pub(crate) mod snapshots;
@@ -19,7 +22,7 @@ mod tests;
 
 use std::{
     io::ErrorKind,
-    sync::{Arc, Weak},
+    sync::{Arc, Mutex, Weak},
     time::{Duration, Instant},
 };
 
@@ -29,9 +32,9 @@ use self::{
 };
 use crate::{
     batch::BadPayload,
-    core::Core,
+    core::{Core, lock::if_free},
     error::{Error, Evidence, Reason, Result},
-    fs::{Access, Dir, File, disk::is_unreadable, paced::IO_STEP},
+    fs::{Access, Dir, File, disk::is_unreadable, lock_unpoisoned as lock, paced::IO_STEP},
     layout::segment_name,
     metrics,
     options::ReadMode,
@@ -43,76 +46,127 @@ use crate::{
     },
 };
 
-/// The interval between checks for work.
+/// The longest that a running scrubber sleeps before it looks at its work again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The scrubber's thread.
-pub(crate) fn run(core: &Core) {
-    let mut schedule = Schedule::default();
-    let mut snapshots = SnapshotScrubber::default();
-    let mut is_snapshots_turn = true;
-    let mut has_warned = false;
-    let started = Instant::now();
-    let mut paused_until = started;
-    let mut write_rate = WriteRate::default();
-    while !core.scrub_wake.is_stopped() {
-        core.fs.close_idle();
+/// The progress of scrubbing, which outlives the scrubber's thread.
+#[derive(Debug)]
+pub(crate) struct Scrubs(Mutex<Progress>);
+
+#[derive(Debug)]
+struct Progress {
+    schedule: Schedule,
+    snapshots: SnapshotScrubber,
+    write_rate: WriteRate,
+    opened_at: Instant,
+    /// The rate allows no read before this time.
+    paused_until: Instant,
+    has_warned: bool,
+}
+
+impl Scrubs {
+    pub(crate) fn new(core: &Core) -> Self {
+        let now = Instant::now();
+        let mut write_rate = WriteRate::default();
+        write_rate.update(core.writer().stream.position(), now);
+        Self(Mutex::new(Progress {
+            schedule: Schedule::default(),
+            snapshots: SnapshotScrubber::default(),
+            write_rate,
+            opened_at: now,
+            paused_until: now,
+            has_warned: false,
+        }))
+    }
+
+    /// Wakes the scrubber's thread if it has work. Does no I/O, and never waits for a scrub.
+    pub(crate) fn start_if_due(&self, core: &Core) {
+        if if_free(self.0.try_lock()).is_some_and(|mut progress| progress.has_work(core)) {
+            core.wake(&core.scrub_thread);
+        }
+    }
+
+    /// The task of the scrubber's thread. Returns when nothing is due.
+    pub(crate) fn run(&self, core: &Core) {
+        let mut progress = lock(&self.0);
+        while !is_stopped(core) && progress.has_work(core) {
+            for log in logs_with_failed_reads(core) {
+                log.retry_failed_reads(Instant::now());
+            }
+            let pause = progress.paused_until.saturating_duration_since(Instant::now());
+            if !pause.is_zero() {
+                core.scrub_thread.wake.wait(pause.min(PAUSE));
+            } else if core.options.scrub_rate == 0 || !progress.take_turns(core) {
+                // Only the retries of failed reads are left.
+                core.scrub_thread.wake.wait(PAUSE);
+            }
+        }
+    }
+}
+
+impl Progress {
+    /// Whether a failed read has to be retried, or a scrub can start within [`PAUSE`].
+    fn has_work(&mut self, core: &Core) -> bool {
+        let mut has_retries = false;
         for log in logs_with_failed_reads(core) {
-            log.retry_failed_reads(Instant::now());
+            has_retries |= log.faulty.has_failed_reads();
             log.faulty.warn_if_due();
             for id in log.faulty.take_suspects() {
-                schedule.make_due(id);
+                self.schedule.make_due(id);
             }
         }
-        let position = core.writer().stream.position();
-        schedule.is_outpaced =
-            write_rate.update(position, Instant::now()) > core.options.scrub_rate;
-        let due = next_due(core, &mut schedule);
-        let oldest = if schedule.is_behind() { Some(started) } else { schedule.oldest_scrub() };
-        metrics::oldest_unverified(oldest.map(|at| at.elapsed()).unwrap_or_default());
+        let has_segment = self.next_segment(core).is_some();
         let now = Instant::now();
-        let wait = if core.options.scrub_rate == 0 { PAUSE } else { paused_until.max(now) - now };
-        if !wait.is_zero() {
-            drop(due);
-            core.scrub_wake.wait(wait.min(PAUSE));
-            continue;
-        }
-        let is_idle = due.is_none();
-        // Segments and snapshots alternate, so that neither starves.
-        let Some(segment) = due.filter(|_| !is_snapshots_turn) else {
-            is_snapshots_turn = false;
-            if !snapshots.take_turn(core, now) && is_idle {
-                core.scrub_wake.wait(PAUSE);
-            }
-            continue;
-        };
-        is_snapshots_turn = true;
+        let may_scrub = core.options.scrub_rate > 0 && self.paused_until <= now + PAUSE;
+        has_retries || may_scrub && (has_segment || self.snapshots.is_due(core, now))
+    }
+
+    /// Returns the sealed segment to scrub next, if any is due.
+    fn next_segment(&mut self, core: &Core) -> Option<Arc<Segment>> {
+        let Self { schedule, write_rate, opened_at, .. } = self;
+        let writer = core.writer();
+        let now = Instant::now();
+        let rate = write_rate.update(writer.stream.position(), now);
+        schedule.is_outpaced = rate > core.options.scrub_rate;
+        let chain = writer.stream.chain();
+        let sealed = &chain[..chain.partition_point(|segment| segment.sealed().is_some())];
+        let due = schedule.next_due(sealed, |segment| segment.id(), now).cloned();
+        drop(writer);
+        let oldest = if schedule.is_behind() { Some(*opened_at) } else { schedule.oldest_scrub() };
+        metrics::oldest_unverified(oldest.map(|at| now - at).unwrap_or_default());
+        due
+    }
+
+    /// Scrubs a part of a snapshot and then a segment, so that neither starves. Returns whether
+    /// either was due.
+    fn take_turns(&mut self, core: &Core) -> bool {
+        let had_snapshot = self.snapshots.take_turn(core, Instant::now());
+        let segment = self.next_segment(core).filter(|_| !is_stopped(core));
+        let Some(segment) = segment else { return had_snapshot };
+        let started = Instant::now();
         let coverage = Scrubber::new(core).scrub_and_report(&segment);
         // A scrub does not pause after its last step, which is the only one of a small segment.
         let time_for = |bytes| read_time(bytes, core.options.scrub_rate);
         let len = segment.sealed().map_or(0, |sealed| sealed.len);
-        paused_until = now + time_for(len).min(now.elapsed() + time_for(IO_STEP));
+        self.paused_until = started + time_for(len).min(started.elapsed() + time_for(IO_STEP));
         if coverage == Coverage::Postponed {
-            schedule.postpone(segment.id(), Instant::now());
+            self.schedule.postpone(segment.id(), Instant::now());
         } else {
-            schedule.record_scrub(segment.id(), Instant::now());
+            self.schedule.record_scrub(segment.id(), Instant::now());
         }
-        if coverage == Coverage::PageCache && !std::mem::replace(&mut has_warned, true) {
+        if coverage == Coverage::PageCache && !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
                 path = %core.fs.root().display(),
                 "the scrubber cannot bypass the page cache here, so it misses damage beneath \
                  cached pages"
             );
         }
+        true
     }
 }
 
-/// Returns the sealed segment to scrub next, if any is due.
-fn next_due(core: &Core, schedule: &mut Schedule) -> Option<Arc<Segment>> {
-    let writer = core.writer();
-    let chain = writer.stream.chain();
-    let sealed = &chain[..chain.partition_point(|segment| segment.sealed().is_some())];
-    schedule.next_due(sealed, |segment| segment.id(), Instant::now()).cloned()
+fn is_stopped(core: &Core) -> bool {
+    core.scrub_thread.wake.is_stopped()
 }
 
 /// What a scrub of one segment has checked.
@@ -160,6 +214,8 @@ impl<'a> Scrubber<'a> {
             let error = format_args!("{e:#}");
             let segment = segment.id();
             tracing::error!(%error, segment, "scrub found a damaged or unreadable sealed file");
+            // The worker records the damage on disk.
+            self.core.worker_wake.now();
         }
         for log in self.logs() {
             log.faulty.warn_pending();
@@ -235,7 +291,7 @@ impl<'a> Scrubber<'a> {
                 counted = scan.offset;
                 // A deleted segment occupies its space until the scrub ends.
                 pause(self.core, started, read_time(scan.offset, rate), || segment.is_unlinked());
-                if self.core.scrub_wake.is_stopped() {
+                if is_stopped(self.core) {
                     return Ok(());
                 }
             }
@@ -274,7 +330,7 @@ impl<'a> Scrubber<'a> {
         self.core.read_shared.damaged_segments.insert(segment.id());
         let logs: Vec<_> = self.logs().collect();
         let started = Instant::now();
-        let is_cancelled = || self.core.scrub_wake.is_stopped() || segment.is_unlinked();
+        let is_cancelled = || is_stopped(self.core) || segment.is_unlinked();
         let search = Search::scan(&logs, segment, from, |offset| {
             let len = offset.saturating_sub(from);
             pause(self.core, started, read_time(len - len % IO_STEP, rate), is_cancelled);
@@ -298,8 +354,8 @@ fn read_time(len: u64, rate: u64) -> Duration {
 
 /// Waits until `time` has passed since `started`, the log is closed or the scrub `is_cancelled`.
 fn pause(core: &Core, started: Instant, time: Duration, is_cancelled: impl Fn() -> bool) {
-    while started.elapsed() < time && !core.scrub_wake.is_stopped() && !is_cancelled() {
-        core.scrub_wake.wait(time.saturating_sub(started.elapsed()).min(PAUSE));
+    while started.elapsed() < time && !is_stopped(core) && !is_cancelled() {
+        core.scrub_thread.wake.wait(time.saturating_sub(started.elapsed()).min(PAUSE));
     }
 }
 

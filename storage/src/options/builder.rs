@@ -41,7 +41,7 @@ pub struct Options {
     pub(crate) test_switches: TestSwitches,
 }
 
-/// Shortest idle time. The background worker wakes up at this interval, and must not spin.
+/// Shortest idle time. While the log is written, the worker wakes up at this interval, and must not spin.
 const IDLE_MARKER_MIN: Duration = Duration::from_millis(1);
 
 impl Default for Options {

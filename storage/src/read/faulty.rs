@@ -149,6 +149,11 @@ impl FaultyEntries {
         if self.is_empty() { Vec::new() } else { std::mem::take(&mut self.state().suspects) }
     }
 
+    /// Whether a read has failed, and has neither succeeded since nor made its entry faulty.
+    pub(crate) fn has_failed_reads(&self) -> bool {
+        !self.is_empty() && !self.state().failures.is_empty()
+    }
+
     /// Records that the scrubber has read `segment`.
     pub(crate) fn scrubbed(&self, segment: SegmentId) {
         if !self.is_empty() {

@@ -33,7 +33,7 @@ mod write_group;
 use std::{
     collections::VecDeque,
     sync::{Arc, PoisonError},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 pub(crate) use self::write_group::{EntryWriter, WrittenEntries};
@@ -56,6 +56,9 @@ use crate::{
 /// there are at least [`TAKEOVER_KEEP_MIN`].
 const TAKEOVER_MIN: usize = if cfg!(loom) { 2 } else { 16 };
 const TAKEOVER_KEEP_MIN: usize = 2;
+
+/// A thread that is started on demand exits after this long without work.
+pub(crate) const THREAD_IDLE_MAX: Duration = Duration::from_secs(2);
 
 /// Signals to a commit group's first member: none yet, lead the group, or wake the other members.
 const NO_SIGNAL: u8 = 0;

@@ -55,7 +55,7 @@ use crate::{
     error::{Error, Result},
     fs::{Fs, Process},
     group::{GroupList, Version},
-    maintenance::{delete::Deleter, index_files::IndexWriter, leftovers::Leftovers},
+    maintenance::{delete::Deleter, index_files::IndexWriter, leftovers::Leftovers, scrub::Scrubs},
     options::Options,
     stream::{
         Stream,
@@ -78,6 +78,7 @@ pub(crate) struct Wal {
     preallocation: Arc<Preallocation>,
     reclamation: Arc<Reclamation>,
     pub(crate) requests: Requests,
+    pub(crate) scrubs: Scrubs,
 }
 
 impl Deref for Wal {
@@ -120,6 +121,7 @@ impl Wal {
         core.snapshots.set_owner(Arc::<Reclamation>::downgrade(&reclamation));
         Self {
             requests: Requests::new(rotation.clone(), reclamation.clone()),
+            scrubs: Scrubs::new(&core),
             instance: INSTANCES.fetch_add(1, Ordering::Relaxed),
             process: Process::default(),
             core,
@@ -178,8 +180,8 @@ impl Wal {
     /// Stops all writes and syncs, and completes the remaining waiters and callbacks.
     pub(crate) fn shut_down(&self) {
         self.worker_wake.stop();
-        self.requests.stop_thread();
-        self.scrub_wake.stop();
+        self.request_thread.wake.stop();
+        self.scrub_thread.wake.stop();
         let reclaimer = self.reclaimer();
         // Wait for a running sync: if it fails, it creates a segment, and that must not happen
         // after the directory lock is released.

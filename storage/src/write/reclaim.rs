@@ -202,9 +202,6 @@ impl<'a> Reclaimer<'a> {
     pub(crate) fn reclaim(mut self, now: Instant) -> Result<()> {
         let _span = tracing::debug_span!("reclaim").entered();
         self.core.health.check_poison()?;
-        if !self.core.options.background {
-            self.rotation.check_presence()?;
-        }
         // If there is a worker, leave rewriting to it. Otherwise rewrite here, but at most as many
         // bytes as the sealed segments now occupy, so that the call ends.
         let len: u64 = self.core.sealed_segments().iter().map(|segment| segment.disk_len()).sum();

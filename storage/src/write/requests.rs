@@ -2,9 +2,8 @@
 //! damage, and the reclamation that a throttled write owes.
 //!
 //! They have a thread of their own, so that no task of the background worker can delay them, however
-//! long it takes. That thread starts with the first request or the first `GroupWriter`, and also
-//! syncs ahead. The worker serves the requests before each round too, which covers a thread
-//! that could not be started.
+//! long it takes. A request starts that thread, which also syncs ahead. The worker serves the requests
+//! before each round too, which covers a thread that could not be started.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,11 +12,11 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU32, Ordering},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use crate::{
-    core::{Reclaimed, Writer, reserve::SpaceRequest, wake::Wake},
+    core::{Reclaimed, Writer, reserve::SpaceRequest},
     error::{Error, Result},
     fs::lock_unpoisoned as lock,
     group::SpaceClass,
@@ -29,8 +28,6 @@ use crate::{
     },
 };
 
-/// Each request wakes the thread, so this only has to be finite.
-const SLEEP_MAX: Duration = Duration::from_secs(3600);
 /// From this many failed writes in a row, their error is a lasting one.
 const LASTING_FAILURES: u32 = 2;
 
@@ -43,33 +40,17 @@ pub(crate) struct Requests {
     pending: Mutex<Pending>,
     /// The number of batches in a row whose write has failed. It changes under the writer lock.
     failed_writes: AtomicU32,
-    wake: Arc<Wake>,
 }
 
 impl Requests {
     pub(super) fn new(rotation: Arc<Rotation>, reclamation: Arc<Reclamation>) -> Self {
-        Self {
-            rotation,
-            reclamation,
-            pending: Mutex::default(),
-            failed_writes: AtomicU32::new(0),
-            wake: Arc::default(),
-        }
+        Self { rotation, reclamation, pending: Mutex::default(), failed_writes: AtomicU32::new(0) }
     }
 
-    /// The request thread.
-    pub(crate) fn run_thread(&self) {
-        self.rotation.core().writeback_wake.get_or_init(|| Arc::clone(&self.wake));
-        // A write may have woken only the worker just before.
-        self.wake.now();
-        while self.wake.wait(SLEEP_MAX) {
-            self.serve(Instant::now());
-            self.rotation.sync_ahead();
-        }
-    }
-
-    pub(super) fn stop_thread(&self) {
-        self.wake.stop();
+    /// The task of the request thread.
+    pub(crate) fn run(&self) {
+        self.serve(Instant::now());
+        self.rotation.sync_ahead();
     }
 
     /// Leaves a step to the background threads, and returns the error for the caller of `try_write`.
@@ -84,8 +65,9 @@ impl Requests {
                 Error::WouldBlock
             }
         };
-        self.wake.now();
-        self.rotation.core().worker_wake.now();
+        let core = self.rotation.core();
+        core.wake(&core.request_thread);
+        core.worker_wake.now();
         error
     }
 

@@ -3,6 +3,7 @@
 mod closes;
 mod fairness;
 mod flushes;
+mod idle;
 mod lengths;
 mod passes;
 mod requests;

@@ -7,13 +7,25 @@
 //! A blocking write never waits for a round, because it runs the steps that it needs itself.
 //! `requests` runs them for `try_write`, which needs the worker only for a pass on a full disk.
 //!
-//! If `Options::background` is off, there is no worker, and a call that depends on a task runs that
-//! task itself. Durability does not depend on any of these tasks.
+//! A round starts when the worker is woken, or at the earliest of these times:
+//!
+//! | While | The next round is |
+//! |---|---|
+//! | The log is being written, or reclamation has work left | After [`ROUND_INTERVAL`] |
+//! | The last write is more recent than `Options::idle_marker` | When the idle marker is due |
+//! | The log is open | At the next audit |
+//!
+//! Without the first, the worker *rests*, and the next write or sync wakes it. No other event has to:
+//! an audit runs every task, so it also retries what has failed or had to wait, such as a deletion
+//! during a backup.
+//!
+//! If `Options::background` is off, there is no worker. A call that depends on a task runs that task
+//! itself, and `Log::reclaim` does the tidying. Durability does not depend on any of these tasks.
 
 use std::time::{Duration, Instant};
 
 use crate::{
-    core::reserve::SpaceReserve,
+    core::{reserve::SpaceReserve, wake::WaitEnd},
     cpu::yielding,
     error::{Error, Result},
     maintenance::index_files::IndexWriter,
@@ -24,8 +36,8 @@ use crate::{
 /// frees unused space, and repairs, recreates or grows the ballast files.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest time that the worker sleeps between two rounds of its tasks.
-const SLEEP_MAX: Duration = Duration::from_millis(100);
+/// The longest time between two rounds while the worker does not rest.
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The memory of recent batches is freed once the log has not been written for this long.
 const CACHE_IDLE_TIME: Duration = Duration::from_secs(2);
@@ -38,14 +50,17 @@ pub(crate) struct Worker {
     written_at: Instant,
     audited_at: Instant,
     pacer: Pacer,
+    /// The simulated time of a log without threads, which must behave deterministically.
+    clock: Instant,
 }
 
 /// The worker's thread.
 pub(crate) fn run(wal: &Wal) {
     yielding::enable();
     let mut worker = Worker::new(Instant::now());
-    while wal.worker_wake.wait(wal.options.idle_marker.min(SLEEP_MAX)) {
-        worker.run_tasks(wal, Instant::now());
+    let mut pause = ROUND_INTERVAL;
+    while wal.worker_wake.wait(pause) != WaitEnd::Stopped {
+        pause = worker.run_tasks(wal, Instant::now());
     }
     // Before exiting, write the index files of recently sealed segments, so that the next open need
     // not scan those segments. This is safe because the directory stays locked until this thread
@@ -56,34 +71,89 @@ pub(crate) fn run(wal: &Wal) {
 
 impl Worker {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { writes: 0, written_at: now, audited_at: now, pacer: Pacer::default() }
+        Self {
+            writes: 0,
+            written_at: now,
+            audited_at: now,
+            pacer: Pacer::default(),
+            clock: now,
+        }
     }
 
-    /// Runs each task once. Reads no clock, so that tests can drive it.
-    pub(crate) fn run_tasks(&mut self, wal: &Wal, now: Instant) {
+    /// Advances the simulated time, and returns it.
+    pub(crate) fn advance_clock(&mut self, elapsed: Duration) -> Instant {
+        self.clock += elapsed;
+        self.clock
+    }
+
+    /// Runs each task once, and returns the time until the next round. Takes the time from its
+    /// caller, so that tests can drive it.
+    pub(crate) fn run_tasks(&mut self, wal: &Wal, now: Instant) -> Duration {
         wal.requests.serve(now);
         if wal.health.check_poison().is_err() {
-            return;
+            return Duration::MAX;
         }
-        let writes = wal.write_count();
-        if writes != self.writes {
-            self.writes = writes;
-            self.written_at = now;
-        }
-        if wal.writeback_wake.get().is_none() {
+        let mut writer = wal.writer();
+        let has_writes = self.record_writes(writer.activity.write_count(), now);
+        // This precedes the tasks, so that a write or sync which they miss causes another round.
+        let may_rest = !has_writes && !self.pacer.has_work;
+        writer.activity.is_worker_resting = may_rest;
+        drop(writer);
+        if !wal.request_thread.is_running() {
             wal.rotation.sync_ahead();
         }
-        let is_idle = now - self.written_at >= wal.options.idle_marker;
-        if is_idle {
+        let until_idle = wal.options.idle_marker.saturating_sub(now - self.written_at);
+        if until_idle.is_zero() {
             wal.report("write an idle marker", write_idle_marker(wal));
         }
         wal.indexes.finish_rotations();
+        wal.preallocation.run(until_idle.is_zero().then_some(self.writes));
+        match self.tidy(wal, now) {
+            Err(Error::Poisoned { .. }) => return Duration::MAX,
+            result => wal.report("restore the active segment", result),
+        }
+        wal.report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
+        if !may_rest || self.pacer.has_work {
+            return ROUND_INTERVAL.min(wal.options.idle_marker);
+        }
+        let until_audit = AUDIT_INTERVAL.saturating_sub(now - self.audited_at);
+        if until_idle.is_zero() { until_audit } else { until_audit.min(until_idle) }
+    }
+
+    /// `Log::reclaim` for a log without a worker. Each call counts as one [`AUDIT_INTERVAL`].
+    pub(crate) fn reclaim(&mut self, wal: &Wal) -> Result<()> {
+        let now = self.advance_clock(AUDIT_INTERVAL);
+        if self.record_writes(wal.write_count(), now) {
+            // The simulated time says nothing about the rate of these writes.
+            self.pacer.restart_period();
+        }
+        self.tidy(wal, now)?;
+        wal.reclaimer().reclaim(now)?;
+        wal.report("reclaim space", wal.reclaimer().shrink(&mut self.pacer, now));
+        Ok(())
+    }
+
+    /// Returns whether there were writes since the last call.
+    fn record_writes(&mut self, count: u64, now: Instant) -> bool {
+        let has_writes = std::mem::replace(&mut self.writes, count) != count;
+        if has_writes {
+            self.written_at = now;
+        }
+        has_writes
+    }
+
+    /// Checks the files, retries what has failed, and frees unused memory and descriptors.
+    ///
+    /// # Errors
+    /// Those of the check for removed segments. Other failures are only reported.
+    fn tidy(&mut self, wal: &Wal, now: Instant) -> Result<()> {
+        let mut presence = Ok(());
         let audits = now - self.audited_at >= AUDIT_INTERVAL;
         if audits {
             self.audited_at = now;
-            match wal.rotation.check_presence() {
-                Err(Error::Poisoned { .. }) => return,
-                result => wal.report("restore the active segment", result),
+            presence = wal.rotation.check_presence();
+            if wal.health.check_poison().is_err() {
+                return presence;
             }
             if wal.health.is_halted() {
                 wal.report("replace the active segment", wal.rotator().resume());
@@ -92,8 +162,11 @@ impl Worker {
             wal.report("restock the ballast", wal.with_space(SpaceReserve::audit));
             wal.report("unblock try_write", wal.requests.retry_failures());
             wal.read_shared.neighbors.release_if_unused();
+            wal.fs.close_idle();
+            if wal.options.has_threads() {
+                wal.scrubs.start_if_due(wal);
+            }
         }
-        wal.preallocation.run(is_idle.then_some(self.writes));
         if audits || !wal.indexes.has_failed() {
             wal.report(
                 "write index files",
@@ -105,7 +178,7 @@ impl Worker {
             drop(released);
         }
         wal.rotation.mark_damaged();
-        wal.report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
+        presence
     }
 }
 

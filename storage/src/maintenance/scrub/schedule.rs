@@ -1,6 +1,6 @@
 //! Decides which sealed segment the scrubber verifies next.
 //!
-//! The scrubber asks several times a second, with the writer's lock held, so a decision takes
+//! The scrubber asks at least once a second, with the writer's lock held, so a decision takes
 //! amortized logarithmic time in the number of segments. Deleted segments are forgotten when their
 //! turn comes. This module does no I/O and reads no clock.
 

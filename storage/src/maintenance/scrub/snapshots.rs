@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    pause, read_time,
+    is_stopped, pause, read_time,
     schedule::{RESCRUB_INTERVAL, RETRY_INTERVAL},
 };
 use crate::{
@@ -29,27 +29,37 @@ use crate::{
 };
 
 /// The most groups that one turn examines, so that its cost does not depend on their number.
-const GROUPS_PER_TURN: usize = 256;
+const GROUPS_PER_TURN: usize = 1024;
 
 /// Visits the groups in rotation.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotScrubber {
-    /// The position of the last visited group among all groups.
+    /// The position of the next group to visit among all groups.
     position: usize,
 }
 
 impl SnapshotScrubber {
     /// Continues with the next snapshot that is due at `now`. Returns whether there was one.
     pub(super) fn take_turn(&mut self, core: &Core, now: Instant) -> bool {
+        let Some(turn) = self.next_due(core, now) else { return false };
+        self.position += 1;
+        turn.run();
+        true
+    }
+
+    pub(super) fn is_due(&mut self, core: &Core, now: Instant) -> bool {
+        self.next_due(core, now).is_some()
+    }
+
+    /// Advances to the next group whose snapshot is due.
+    fn next_due<'a>(&mut self, core: &'a Core, now: Instant) -> Option<Turn<'a>> {
         let logs = core.logs();
-        let mut visits = (0..logs.len().min(GROUPS_PER_TURN)).map(|_| {
-            self.position = (self.position + 1) % logs.len();
-            &logs[self.position]
-        });
-        let due = visits.find_map(|log| Turn::due(core, log, now));
-        // The list would keep the segments of a removed group open.
-        drop(logs);
-        due.map(Turn::run).is_some()
+        (0..logs.len().min(GROUPS_PER_TURN)).find_map(|_| {
+            self.position %= logs.len();
+            let turn = Turn::due(core, &logs[self.position], now);
+            self.position += usize::from(turn.is_none());
+            turn
+        })
     }
 }
 
@@ -60,7 +70,7 @@ pub(crate) fn scrub_all(core: &Core) {
         if let Some(id) = marked(log) {
             core.snapshots.scrubs().forget(SnapshotName::new(log.number, id));
         }
-        while let Some(turn) = Turn::due(core, log, now).filter(|_| !core.scrub_wake.is_stopped()) {
+        while let Some(turn) = Turn::due(core, log, now).filter(|_| !is_stopped(core)) {
             turn.run();
         }
     }
@@ -133,7 +143,7 @@ impl<'a> Turn<'a> {
         let mut read_len = 0;
         while self.record.next_chunk < reader.chunk_count() {
             // A deleted snapshot occupies its space until the turn ends.
-            let is_cancelled = self.core.scrub_wake.is_stopped() || !self.is_marked();
+            let is_cancelled = is_stopped(self.core) || !self.is_marked();
             if read_len >= self.core.options.segment_size || is_cancelled {
                 return Ok(false);
             }

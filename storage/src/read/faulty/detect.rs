@@ -100,7 +100,7 @@ impl PublishedLog {
     /// Retries failed reads, pausing with `wait`, until each has succeeded or its entry is faulty.
     pub(crate) fn resolve_failed_reads(&self, wait: impl Fn(Duration)) {
         for _ in 1..FAILURES_MAX {
-            if self.faulty.is_empty() || self.faulty.state().failures.is_empty() {
+            if !self.faulty.has_failed_reads() {
                 return;
             }
             wait(reread::RETRY_PAUSE);

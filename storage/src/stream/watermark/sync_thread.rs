@@ -1,6 +1,7 @@
 //! The sync thread, which syncs on behalf of callbacks and leads commit groups under contention.
 //!
-//! It is started on demand. For callbacks, it waits in the queue like any other member.
+//! It is started on demand, and exits when it is no longer used. For callbacks, it waits in the
+//! queue like any other member.
 //!
 //! When 16 or more threads wait for batches that they have written, each handoff leaves the disk
 //! idle until the next leader is scheduled. The sync thread then takes over and starts each sync
@@ -16,7 +17,7 @@ use std::{
     sync::PoisonError,
 };
 
-use super::{CommitQueue, LeaderRole, MutexGuard, Ordering, SyncFn, Watermark};
+use super::{CommitQueue, LeaderRole, MutexGuard, Ordering, SyncFn, THREAD_IDLE_MAX, Watermark};
 use crate::error::{Error, Result};
 
 type Callback = Box<dyn FnOnce(Result<()>) + Send>;
@@ -77,7 +78,8 @@ impl Watermark {
         self.lock().thread = ThreadState::Missing;
     }
 
-    /// The body of the sync thread. Returns once the log is closed and all callbacks have run.
+    /// The body of the sync thread. Returns once all callbacks have run, and the log is closed or
+    /// has not needed the thread for [`THREAD_IDLE_MAX`].
     pub(crate) fn run_thread(&self, sync: SyncFn<'_>) {
         // The panic hook reports a panic. The next callback starts another thread.
         if catch_unwind(AssertUnwindSafe(|| self.serve(sync))).is_err() {
@@ -86,6 +88,7 @@ impl Watermark {
     }
 
     fn serve(&self, sync: SyncFn<'_>) {
+        let mut has_timed_out = false;
         loop {
             let mut queue = self.lock();
             if queue.thread == ThreadState::Leading {
@@ -96,14 +99,14 @@ impl Watermark {
                 debug_assert_ne!(queue.thread, ThreadState::Idle, "serving ticket {ticket}");
                 drop(queue);
                 self.serve_callback(ticket, sync);
-            } else if queue.closed {
+            } else if queue.closed || has_timed_out && queue.thread == ThreadState::Idle {
                 // A sync that is still running must hand off to a member, not to this thread.
                 queue.thread = ThreadState::Missing;
                 return;
             } else {
                 queue.thread = ThreadState::Idle;
-                // The loop takes the lock again.
-                drop(self.thread_wake.wait(queue).unwrap_or_else(PoisonError::into_inner));
+                let waited = self.thread_wake.wait_timeout(queue, THREAD_IDLE_MAX);
+                has_timed_out = waited.unwrap_or_else(PoisonError::into_inner).1.timed_out();
             }
         }
     }

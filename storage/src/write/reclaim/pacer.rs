@@ -61,6 +61,10 @@ pub(in crate::write) struct Pacer {
     pub(super) postponed: Option<SegmentUsage>,
     /// Whether the last scan has asked for the trial of a segment.
     pub(super) is_in_trial: bool,
+    /// Whether the last scan has left work for the next one.
+    pub(super) is_paused: bool,
+    /// Whether a scan, a rewrite or a deletion will be due even if the application does nothing.
+    pub(in crate::write) has_work: bool,
     /// The active segment with which the segments will occupy twice their last measured limit.
     pub(super) behind_from: Option<SegmentId>,
     /// The writer's position, the needed segments and the space budget in segments when a scan last
@@ -106,6 +110,11 @@ impl Pacer {
     /// Whether a trial should continue before the next scan is due.
     pub(super) const fn continues_trial(&self) -> bool {
         self.is_in_trial && self.budget > 0
+    }
+
+    /// Discards the current period, so that the log does not count as quiet in it.
+    pub(in crate::write) const fn restart_period(&mut self) {
+        self.period = None;
     }
 
     /// Returns the write rate of the period that ends now, if one does; see [`rate`].

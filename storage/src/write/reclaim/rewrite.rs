@@ -265,15 +265,16 @@ impl Rewriter {
         let first =
             UnreadableSegment { segment: from, tries: 0, last: now, quarantined: BTreeSet::new() };
         let attempts = self.unreadable.get_or_insert(first);
-        // Without a background worker, every call to `reclaim` counts as an attempt.
-        if attempts.tries == 0 || !core.options.background || now - attempts.last >= PAUSE {
+        let is_in_pass = core.is_in_pass();
+        // Without a background worker, every pass and every call to `reclaim` counts as one attempt.
+        let is_new_call = !core.options.background && (is_in_pass || now != attempts.last);
+        if attempts.tries == 0 || is_new_call || now - attempts.last >= PAUSE {
             attempts.tries = attempts.tries.saturating_add(1);
             attempts.last = now;
             if let Some(entry) = describe_blocking_entry(core, from) {
                 tracing::warn!(segment = from, "failed to rewrite a segment: {entry}");
             }
         }
-        let is_in_pass = core.is_in_pass();
         if attempts.tries < TRIES || !(is_in_pass || Usage::measure(core).is_behind()) {
             return Ok(0);
         }

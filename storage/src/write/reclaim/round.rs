@@ -50,7 +50,14 @@ impl Reclaimer<'_> {
         } else {
             Ok(())
         };
-        deleted.and(rewritten).and(self.shrink(pacer, now))
+        let shrunk = self.shrink(pacer, now);
+        let has_unscanned = pacer.last_scan.is_some_and(|scan| scan.position != position.position);
+        pacer.has_work = has_unscanned
+            || pacer.is_busy
+            || pacer.is_shrinking
+            || pacer.is_paused && !self.core.is_full()
+            || self.deleter.has_deletable_segment();
+        deleted.and(rewritten).and(shrunk)
     }
 
     /// Deletes obsolete files at the pacer's rate.
@@ -97,12 +104,14 @@ impl Reclaimer<'_> {
         let state = Some((writer.stream.position(), writer.retention.oldest()..=active, budget));
         let has_sealed = writer.stream.chain().len() > 1;
         drop(writer);
+        pacer.is_paused = false;
         // A shrinking log is already moving all of its entries.
         if !has_sealed || pacer.settled_at == state || pacer.is_shrinking {
             return Ok(());
         }
         self.rewriter.is_behind = pacer.behind_from.is_some_and(|first| active >= first);
         let stop = self.tidy(pacer, now);
+        pacer.is_paused = matches!(stop, Ok(Stop::Paused));
         // Only a busy log leaves work for a later scan.
         let is_settled = matches!(stop, Ok(Stop::Planned(Action::Done))) && !pacer.is_busy;
         pacer.settled_at = state.filter(|_| is_settled);

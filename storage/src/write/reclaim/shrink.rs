@@ -25,7 +25,7 @@ const TIGHT_LEN_MIN: u64 = 8 << 20;
 
 impl Reclaimer<'_> {
     /// Starts to shrink the log at the end of a quiet period if that is due, or continues to.
-    pub(super) fn shrink(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
+    pub(in crate::write) fn shrink(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
         let core = self.core;
         let mut writer = core.writer();
         let position = WriterPosition { position: writer.stream.position(), at: now };
@@ -52,7 +52,8 @@ impl Reclaimer<'_> {
             return if is_tight { self.seal_early() } else { Ok(()) };
         }
         let _span = tracing::debug_span!("shrink").entered();
-        let stop = self.run(&mut Budget::unlimited(Runner::Worker), now, |it| {
+        let runner = if core.options.background { Runner::Worker } else { Runner::Caller };
+        let stop = self.run(&mut Budget::unlimited(runner), now, |it| {
             // An estimate that is too low would find a gain in every move.
             let usage = Usage::measure_exactly(it.core);
             if usage.live() > small_len_max(&core.options) {

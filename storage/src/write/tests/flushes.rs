@@ -56,7 +56,8 @@ fn rewrites_wake_the_request_thread_too() {
     log.rotate_now().unwrap();
     let wal = log.wal();
     wal.indexes.finish_rotations();
-    let wake = wal.writeback_wake.get_or_init(Arc::default);
+    let wake = &wal.request_thread.wake;
+    wake.wait(Duration::ZERO);
     assert!(!wake.is_woken());
     while wal.reclaimer().rewrite_readable(source).unwrap() > 0 {}
     assert!(wake.is_woken());
