@@ -393,7 +393,8 @@ impl<'a> Rotator<'a> {
             shared: writer.groups.shared_state(oldest),
             batch_max_min: writer.stream.batch_max_min(),
             segment_len: writer.stream.segment_len(),
-            needs_zeros: writer.stream.fills_active(0),
+            // An open only allocates its segment, because the application may write little or nothing.
+            needs_zeros: writer.stream.fills_active(0) && self.active().created_by_process,
         };
         let factory = SegmentFactory::of(self.core);
         let created = factory.create(&plan, blank, room, Some(&mut self.writer))?;

@@ -153,3 +153,19 @@ fn without_a_worker_reclaim_closes_the_segments_that_are_no_longer_read() {
     (0..2).for_each(|_| log.reclaim().unwrap());
     assert_eq!(open_segments(), 1);
 }
+
+/// The open copies up to 96 KiB of batches, so some lengths are just below that.
+#[test]
+fn opening_and_closing_a_small_log_writes_less_than_100_kib() {
+    for len in [0, 1, 50, 94, 95, 96, 97, 2000].map(|kib| kib << 10) {
+        let fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), Options::new()).unwrap();
+        log.append_commands(1, [vec![7; len]]).unwrap();
+        log.close().unwrap();
+        fs.record_steps();
+        Log::open_on(Arc::new(fs.clone()), Options::new()).unwrap().0.close().unwrap();
+        let writes = fs.steps().into_iter().filter(|step| step.call == Call::Write);
+        let written: u64 = writes.map(|step| step.len).sum();
+        assert!((1..100 << 10).contains(&written), "{written} bytes for an entry of {len}");
+    }
+}
