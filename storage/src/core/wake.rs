@@ -74,9 +74,11 @@ pub(crate) enum WaitEnd {
 pub(crate) struct OnDemandThread {
     pub(crate) wake: Wake,
     /// The name of the thread, and its task. Unset in a log without threads.
-    task: OnceLock<(&'static str, Box<dyn Fn() + Send + Sync>)>,
+    task: OnceLock<(&'static str, Task)>,
     handle: Mutex<Option<JoinHandle<()>>>,
 }
+
+type Task = Box<dyn Fn() + Send + Sync>;
 
 impl OnDemandThread {
     /// Sets the task. The thread keeps `owner` alive only while it runs that task.
@@ -91,7 +93,7 @@ impl OnDemandThread {
         self.task.get_or_init(|| (name, Box::new(task)));
     }
 
-    /// Has the task run once more, and starts the thread if necessary.
+    /// Has the task run once more, and starts the thread if it has exited or panicked.
     ///
     /// # Errors
     /// If the thread cannot be started. The next call tries again.
@@ -99,7 +101,7 @@ impl OnDemandThread {
         let mut handle = lock(&self.handle);
         self.wake.now();
         if let Some(&(name, _)) = self.task.get()
-            && handle.is_none()
+            && handle.as_ref().is_none_or(JoinHandle::is_finished)
             && !self.wake.is_stopped()
         {
             let this = Arc::clone(self);
@@ -109,7 +111,7 @@ impl OnDemandThread {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        lock(&self.handle).is_some()
+        lock(&self.handle).as_ref().is_some_and(|handle| !handle.is_finished())
     }
 
     /// Waits for the thread to exit, after [`Wake::stop`].
@@ -139,5 +141,32 @@ impl OnDemandThread {
 impl fmt::Debug for OnDemandThread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.wake.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+
+    use super::*;
+
+    #[test]
+    fn a_thread_whose_task_has_panicked_is_started_again_until_it_is_stopped() {
+        let holds =
+            |it: &dyn Fn() -> bool| hardlog_effort::holds_within(Duration::from_mins(1), it);
+        let thread = Arc::<OnDemandThread>::default();
+        let runs = Arc::new(AtomicU32::new(0));
+        thread.assign("panics", &runs, |runs| {
+            runs.fetch_add(1, SeqCst);
+            std::panic::resume_unwind(Box::new(()));
+        });
+        for count in 1..=2 {
+            thread.run().unwrap();
+            assert!(holds(&|| runs.load(SeqCst) == count && !thread.is_running()));
+        }
+        thread.wake.stop();
+        thread.run().unwrap();
+        thread.join();
+        assert_eq!(runs.load(SeqCst), 2);
     }
 }

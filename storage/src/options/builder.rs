@@ -137,7 +137,8 @@ impl Options {
         /// scrub, and delete obsolete files; true by default. If false, each call does the work
         /// that it needs, nothing is scrubbed, and the log behaves deterministically. Call
         /// [`Log::reclaim`](crate::Log::reclaim) regularly then, because otherwise the entries of an
-        /// idle group retain all later segments until the disk is full.
+        /// idle group retain all later segments until the disk is full, and an idle log keeps its
+        /// cache, descriptors and spare files.
         background: bool,
         /// Bytes per second at which the scrubber verifies sealed segments and marked snapshots;
         /// 16 MiB by default. 0 disables scrubbing. While the log is written faster than this, a new
