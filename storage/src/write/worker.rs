@@ -71,13 +71,7 @@ pub(crate) fn run(wal: &Wal) {
 
 impl Worker {
     pub(crate) fn new(now: Instant) -> Self {
-        Self {
-            writes: 0,
-            written_at: now,
-            audited_at: now,
-            pacer: Pacer::default(),
-            clock: now,
-        }
+        Self { writes: 0, written_at: now, audited_at: now, pacer: Pacer::default(), clock: now }
     }
 
     /// Advances the simulated time, and returns it.

@@ -120,7 +120,7 @@ fn without_a_worker_reclaim_frees_the_cache_and_the_files_of_an_idle_log() {
         let mut log = if has_groups { groups.add(1) } else { groups.default_log() }.unwrap();
         fill(&mut log, 400);
         log.trim_prefix(400).unwrap();
-        let cached_len = |log: &Log| log.wal().read_shared.recent().held_len();
+        let cached_len = |log: &Log| log.wal().ring_capacity();
         // A log that is in use keeps both, however often it is asked.
         for _ in 0..5 {
             log.append_commands(1, ["x"]).unwrap();
