@@ -103,7 +103,7 @@ fn assert_all_readable(log: &Log) {
     }
 }
 
-/// Regression test: the batch cache kept old versions alive, which kept deleted files open, so a
+/// Regression test: undo records kept old versions alive, which kept deleted files open, so a
 /// trim on a full disk freed no space.
 #[test]
 fn a_full_disk_leaves_the_log_readable_able_to_vote_and_to_trim() {

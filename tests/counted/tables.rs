@@ -1,4 +1,4 @@
-//! A write must not copy the index, and the versions in the batch cache count toward `recent_max`.
+//! A write must not copy the index, and the versions in undo records count toward the memory limit.
 
 use allocation_counter::measure;
 use hardlog::{Batch, Class, Entry, EntryId, Groups, Log, Options};

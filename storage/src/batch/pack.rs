@@ -102,7 +102,6 @@ impl Unpacked<'_> {
         write(&mut compact)?;
         let CompactWriter { sections, values, .. } = &compact;
         let values_len = values.len();
-        // The batch cache keeps the buffer of the batch, so that gets its exact length.
         let metadata_len = table.len() * BLOCK_ROW_LEN + sections.len();
         let len =
             pad8(BATCH_HEADER_LEN + PACKED_PREFIX_LEN + metadata_len + values_len + copied_len);

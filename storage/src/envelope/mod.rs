@@ -43,8 +43,8 @@
 //! together, so that they stay about as small. The index then needs about 50 bytes of memory for
 //! each group's part of each batch.
 //!
-//! Encryption computes a second CRC and copies each payload into an envelope, which the batch cache
-//! keeps. That costs more than the cipher.
+//! Encryption computes a second CRC and copies each payload into an envelope. That costs more than
+//! the cipher.
 
 mod codec;
 mod compress;

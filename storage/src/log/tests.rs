@@ -311,7 +311,7 @@ fn a_rotation_stalls_for_at_most_three_syncs() {
     assert!(most <= 4, "{most} syncs: the old file, the new file, its name, and its index");
 }
 
-/// Regression test: versions in the batch cache kept a trimmed segment open, so a trim freed no
+/// Regression test: old versions kept a trimmed segment open, so a trim freed no
 /// space on a full disk.
 #[cfg(target_os = "linux")]
 #[test]

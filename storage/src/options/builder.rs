@@ -110,21 +110,18 @@ impl Options {
         /// much free space plus eight segments, and shrinks with that space.
         space_budget: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
-        /// [`Options::recent_max`] limits them too.
+        /// [`Options::unsynced_max`] limits them too.
         write_window: u64,
-        /// The memory for the cache of recent batches, including its bookkeeping; 16 MiB by
-        /// default. An idle log releases it. Batches stay in it until they are durable, so a write
-        /// waits for a sync once unsynced batches use this much memory, or
-        /// [`Options::unsynced_max`] if that is more.
-        ///
-        /// The caches of entry locations and of large batch headers may use up to a half and a
-        /// quarter as much again. The last large header that was read is kept in any case. While
-        /// the entries of many groups are rewritten, they take up to a quarter of a segment.
+        /// The last bytes of the active segment that stay in memory for reads; 1 MiB by default. An
+        /// idle log releases them.
         recent_max: u64,
-        /// The memory that unsynced batches may use even if [`Options::recent_max`] is lower; 1 MiB
-        /// by default. Raise it for many writes without syncs. Unlike a larger cache, that costs
-        /// nothing while the application syncs often, except that reads of compressed groups may
-        /// briefly cache up to half as much.
+        /// The memory that unsynced batches may use, unless [`Options::recent_max`] is more; 16 MiB by
+        /// default. Batches stay in memory until they are durable, so a write waits for a sync at this
+        /// limit. It costs nothing while the application syncs often.
+        ///
+        /// The caches for reads of older entries may together use a quarter more than that limit. The
+        /// last large batch header that was read is kept in any case. While the entries of many groups
+        /// are rewritten, they take up to a quarter of a segment.
         unsynced_max: u64,
         /// The first index of a new log; 1 by default, and 0 is valid. Used only at creation.
         first_index: u64,

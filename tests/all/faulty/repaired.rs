@@ -36,7 +36,7 @@ impl Node {
         let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
         let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
         (1..=9).for_each(|index| _ = log.append(&[entry(index)]).unwrap());
-        // The padding moves the entries out of the last block, and so out of the batch cache.
+        // The padding moves the entries out of the last block, and so out of memory.
         log.save_vote(2, 1).unwrap();
         log.sync().unwrap();
         let segment = log.incarnation();

@@ -165,7 +165,7 @@ fn the_scrubber_finds_damaged_refills_and_rewrites() {
             store.groups.carry_now().unwrap();
         }
         store.late.rotate_now().unwrap();
-        // The batch cache would hide the damage.
+        // The ring would hide the damage.
         let store = store.restart();
         Damage::Header.apply(&store.fs, segment, 1);
         store.late.scrub_now();

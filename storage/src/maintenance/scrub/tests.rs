@@ -233,7 +233,7 @@ fn faulty_indexes(log: &Log) -> Vec<u64> {
 }
 
 #[test]
-fn damage_is_remembered_although_the_batch_cache_or_the_page_cache_has_a_good_copy() {
+fn damage_is_remembered_although_the_ring_or_the_page_cache_has_a_good_copy() {
     // The byte before a payload belongs to the batch's metadata.
     for (recent_max, distance) in [(1 << 20, 0), (1 << 20, 1), (0, 0), (0, 1)] {
         let what = format!("recent_max {recent_max}, {distance} bytes before the payload");
