@@ -57,6 +57,8 @@ fn run(seed: u64, fault: Option<Injection<Effect>>) -> SimFs {
         let _ = match rng.below(12) {
             0..3 => member.log.sync(),
             3 => groups.carry_now(),
+            // The injected fault may then hit a segment that starts with copied batches.
+            4 => member.log.rotate_after_failure(),
             _ => member.write(term / 10, &mut rng),
         };
         fs.clear_faults();
@@ -105,7 +107,11 @@ impl Member {
         if next < self.log.next_log_index() {
             batch.trim_tail(next);
         }
-        entries.push(Entry::new(next, term, vec![byte; [30, 700, 5000, 20_000][rng.below(4)]]));
+        entries.push(Entry::new(
+            next,
+            term,
+            vec![byte; [30, 30, 30, 700, 5000, 20_000][rng.below(6)]],
+        ));
         self.log.write(batch.append(entries.last().cloned()))?;
         (self.entries, self.slot) = (entries, slot);
         Ok(())

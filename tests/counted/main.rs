@@ -191,7 +191,7 @@ fn a_read_allocates_its_payload_and_nothing_else() {
     let mut log = in_use(Arc::clone(&fs));
     (0..30).for_each(|_| append(&mut log, 64));
     let recent = measure(|| drop(log.at(log.next_log_index() - 1).unwrap())).count_total;
-    assert_eq!(recent, 0, "from memory");
+    assert_eq!(recent, 2, "the start of its batch and the payload are copied from the ring");
     log.close().unwrap();
     let (log, _) = Log::open_on(Arc::new(DiskFs::new(dir.path().join("log"))), options()).unwrap();
     drop(log.at(250).unwrap());

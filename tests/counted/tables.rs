@@ -117,7 +117,7 @@ fn a_sync_shrinks_the_cache_to_its_limit_after_a_burst() {
 fn batches_that_the_application_never_syncs_stay_within_the_cache_limit() {
     const LIMIT: u64 = 1 << 20;
     let dir = tempfile::tempdir().unwrap();
-    let mut log = Log::create(dir.path().join("log"), options().recent_max(LIMIT)).unwrap();
+    let mut log = Log::create(dir.path().join("log"), options().unsynced_max(LIMIT)).unwrap();
     let used = measure(|| (1..=WRITES).for_each(|index| _ = log.append(&[tagged(index)]).unwrap()));
-    assert!(used.bytes_max <= LIMIT + LIMIT / 16 + WRITES * INDEXED_MAX, "{used:?}");
+    assert!(used.bytes_max <= LIMIT + RECENT_MAX + WRITES * INDEXED_MAX, "{used:?}");
 }

@@ -1,7 +1,7 @@
 //! The core of an open log: the stream, the groups, the writer and sync locks, and the watermark.
 //!
 //! ```text
-//!   Core::append ──one pwrite──▶ stream ──▶ ring
+//!   Writer::append ──one pwrite──▶ stream ──▶ ring
 //!   Core::sync_active ──one fdatasync──▶ durable watermark
 //! ```
 //!

@@ -10,14 +10,21 @@ use std::{collections::VecDeque, sync::Arc};
 use super::Writer;
 use crate::{
     batch::{PAGE, groups::GroupNumber},
-    group::{Version, index::rewritten::SegmentRelease, undo::Undo},
+    group::{
+        Version,
+        index::{ROW_BYTES, rewritten::SegmentRelease},
+        undo::Undo,
+    },
     layout::SegmentId,
-    segment::Segment,
+    segment::{Segment, recent::Demand},
     stream::offsets::DurablePoint,
 };
 
 /// What an idle log keeps in memory, so that a small active segment can still be replaced.
 const IDLE_LEN_MAX: u64 = 256 << 10;
+
+/// Unused places in the lists that are not worth a reallocation.
+const SPARE_COUNT: usize = 32;
 
 /// The position of a batch in the active segment.
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +68,8 @@ pub(crate) struct Tail {
     records_len: u64,
     /// The first batch that ends in the same page as the last one. No tail starts after it.
     first_in_page: u64,
+    /// Of `batches` and of `records`.
+    demands: [Demand; 2],
 }
 
 /// Versions that may keep a deleted file open. Closing that is slow, so drop them outside of locks.
@@ -69,7 +78,15 @@ pub(crate) type Released = Vec<Arc<Version>>;
 impl Tail {
     pub(crate) fn new(base: DurablePoint, is_complete: bool) -> Self {
         let (batches, records) = (VecDeque::new(), VecDeque::new());
-        Self { base, is_complete, batches, records, records_len: 0, first_in_page: 0 }
+        Self {
+            base,
+            is_complete,
+            batches,
+            records,
+            records_len: 0,
+            first_in_page: 0,
+            demands: <_>::default(),
+        }
     }
 
     /// Starts again after the State of a successor, and keeps the memory.
@@ -115,7 +132,9 @@ impl Tail {
     #[inline(always)]
     pub(crate) fn memory_use(&self) -> u64 {
         let ends = self.batches.front().zip(self.batches.back());
-        ends.map_or(0, |(first, last)| last.end - first.offset) + self.records_len
+        ends.map_or(0, |(first, last)| last.end - first.offset)
+            + (self.batches.len() * size_of::<TailBatch>()) as u64
+            + self.records_len
     }
 
     /// Returns the end of the last batch that ends at or before `limit`, and the batches after it.
@@ -139,6 +158,7 @@ impl Tail {
 
     /// Forgets the batches that end at or before `stable_end`.
     fn forget(&mut self, stable_end: u64) -> Released {
+        let lens = [self.batches.len(), self.records.len()];
         let count = self.batches.partition_point(|batch| batch.end <= stable_end);
         self.base = self.point_after(count);
         self.is_complete &= count == 0;
@@ -148,7 +168,10 @@ impl Tail {
             self.records_len -= undo.memory_use() as u64;
             if let Undo::Version(version) = undo { Some(version) } else { None }
         };
-        self.records.drain(..count).filter_map(release).collect()
+        let released = self.records.drain(..count).filter_map(release).collect();
+        self.demands[0].shrink(&mut self.batches, lens[0], SPARE_COUNT);
+        self.demands[1].shrink(&mut self.records, lens[1], SPARE_COUNT);
+        released
     }
 
     /// Removes the references to the segments before `oldest`. They are about to be deleted, because
@@ -169,27 +192,23 @@ impl Writer {
     /// Lets the memory of the batches that no successor needs be reused. Call it after each sync
     /// and each rotation.
     pub(crate) fn evict(&mut self) -> Released {
-        let options = &self.stream.options;
-        self.evict_to(options.recent_max, options.unsynced_memory_max().saturating_mul(2))
+        self.evict_to(self.stream.options.recent_max)
     }
 
-    /// Like [`Self::evict`], for an idle log, which also frees that memory.
+    /// Like [`Self::evict`], for an idle log.
     pub(crate) fn release_memory(&mut self) -> Released {
-        let released = self.evict_to(self.stream.options.recent_max.min(IDLE_LEN_MAX), 0);
-        self.tail.batches.shrink_to_fit();
-        self.tail.records.shrink_to_fit();
-        released
+        self.evict_to(self.stream.options.recent_max.min(IDLE_LEN_MAX))
     }
 
-    fn evict_to(&mut self, kept_len: u64, capacity_max: u64) -> Released {
+    fn evict_to(&mut self, memory: u64) -> Released {
         let Self { stream, tail, space, .. } = self;
         let stable_end = stream.offsets().stable_end();
         // A successor will replace a standby file, and can replace any other short segment.
-        let is_kept =
-            tail.is_complete && (space.is_using_standby() || tail.memory_use() <= kept_len);
+        let is_kept = tail.is_complete && (space.is_using_standby() || tail.memory_use() <= memory);
         let released = if is_kept { Vec::new() } else { tail.forget(stable_end) };
-        let needed_from = tail.batches.front().map_or(stable_end, |it| it.offset.min(stable_end));
-        stream.active().release_recent(needed_from, kept_len, capacity_max);
+        // A reader searches for a batch from the start of its index row.
+        let needed_from = tail.base.end.min(stable_end).saturating_sub(ROW_BYTES.into());
+        stream.active().release_recent(needed_from, memory);
         released
     }
 }

@@ -112,16 +112,19 @@ impl Options {
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
         /// [`Options::unsynced_max`] limits them too.
         write_window: u64,
-        /// The last bytes of the active segment that stay in memory for reads; 1 MiB by default. An
-        /// idle log releases them.
+        /// The memory for the last batches of the active segment, which serves reads; 1 MiB by default.
+        /// An idle log releases it. It also restores an active segment that another program has
+        /// deleted, if that is no longer. The log syncs in the background whenever this many bytes,
+        /// or at least 1 MiB, are unsynced.
         recent_max: u64,
         /// The memory that unsynced batches may use, unless [`Options::recent_max`] is more; 16 MiB by
         /// default. Batches stay in memory until they are durable, so a write waits for a sync at this
-        /// limit. It costs nothing while the application syncs often.
+        /// limit. It takes no memory while the application syncs often.
         ///
-        /// The caches for reads of older entries may together use a quarter more than that limit. The
-        /// last large batch header that was read is kept in any case. While the entries of many groups
-        /// are rewritten, they take up to a quarter of a segment.
+        /// Reads of compressed groups may briefly cache up to half of this limit. The caches of entry
+        /// locations and of large batch headers may use a half and a quarter of it, but above 16 MiB
+        /// they grow only with `recent_max`. The last large header that was read is kept in any case.
+        /// While the entries of many groups are rewritten, they take up to a quarter of a segment.
         unsynced_max: u64,
         /// The first index of a new log; 1 by default, and 0 is valid. Used only at creation.
         first_index: u64,

@@ -98,7 +98,7 @@ impl<'a> BatchBytes<'a> {
         let (segment, offset) = (&**location.segment, location.row.offset.into());
         let is_read =
             segment.mapped().is_none() && (needs_prefix || !segment.verified.contains(offset));
-        let mut start = vec![0; if is_read { segment.whole_batch_len(0) } else { 0 }];
+        let mut start = vec![0; segment.whole_batch_len(0).filter(|_| is_read).unwrap_or(0)];
         let len = segment.contents().read_at(&mut start, offset).ok()?;
         start.truncate(len);
         let is_verified =

@@ -38,10 +38,12 @@ use crate::{
     stream::stall::PendingIo,
 };
 
-/// The header cache is limited to the memory for unsynced batches divided by this number.
+/// The caches of locations and headers do not grow with `Options::unsynced_max` beyond this.
+const CACHE_BASE_MAX: u64 = 16 << 20;
+/// The header cache is limited to that base divided by this number.
 const HEADER_CACHE_DIVISOR: u64 = 4;
-/// The neighbor cache is limited in the same way. It fills during a restart, when there are few of
-/// those batches.
+/// The neighbor cache is limited to the memory for unsynced batches divided by this number. It fills
+/// during a restart, when there are few of those.
 const NEIGHBOR_CACHE_DIVISOR: u64 = 2;
 
 /// The read state shared by all logs in a directory.
@@ -62,7 +64,7 @@ pub(crate) struct ReadShared {
 
 impl ReadShared {
     pub(crate) fn new(root: PathBuf, options: &Options, codec: Codec) -> Self {
-        let cache_max = options.unsynced_memory_max();
+        let cache_max = options.recent_max.max(options.unsynced_memory_max().min(CACHE_BASE_MAX));
         let pending_io = Arc::new(PendingIo::new());
         let failed_groups = Mutex::default();
         let damaged_segments = DamagedSegments::default();
@@ -71,7 +73,7 @@ impl ReadShared {
             on_damage: options.on_damage,
             locations: LocationCache::new(usize::try_from(cache_max / 2).unwrap_or(usize::MAX)),
             headers: HeaderCache::new(cache_max / HEADER_CACHE_DIVISOR),
-            neighbors: NeighborCache::new(cache_max / NEIGHBOR_CACHE_DIVISOR),
+            neighbors: NeighborCache::new(options.unsynced_memory_max() / NEIGHBOR_CACHE_DIVISOR),
             pending_io,
             codec,
             failed_groups,

@@ -106,6 +106,36 @@ mod tests {
     };
 
     #[test]
+    fn recent_entries_can_be_read_while_another_thread_writes() {
+        let options = Options::new().segment_size(256 << 10).background(false);
+        let mut log = crate::Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        let reader = log.reader();
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(move || {
+                (1..5000)
+                    .for_each(|index| _ = log.append_commands(1, [format!("{index}")]).unwrap());
+            });
+            while !writer.is_finished() {
+                let last = reader.next_log_index() - 1;
+                for entry in reader.recent_entries(last..last + 1, 0).into_iter().flatten() {
+                    assert_eq!(entry.payload, format!("{last}"));
+                }
+            }
+        });
+    }
+
+    #[test]
+    fn an_entry_after_the_copied_batches_of_a_restart_is_recent() {
+        let fs = SimFs::new(1);
+        let options = || Options::new().background(false);
+        let mut log = crate::Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+        log.append_commands(1, ["copied"]).unwrap();
+        let (mut log, _) = crate::Log::open_on(Arc::new(fs.kill_image()), options()).unwrap();
+        log.append_commands(1, ["new"]).unwrap();
+        assert_eq!(log.reader().recent_entries(1..3, u64::MAX).unwrap().len(), 2);
+    }
+
+    #[test]
     fn recent_entries_equal_an_ordinary_read_and_need_no_io() {
         let fs = SimFs::new(1);
         let options = Options::new().segment_size(256 << 10).recent_max(64 << 10).background(false);

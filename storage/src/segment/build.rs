@@ -96,6 +96,8 @@ pub(crate) struct BuiltSegment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
+    /// The marker, which ends at the initial synced length.
+    pub(crate) marker: Vec<u8>,
     /// The length of the file's preallocated space.
     pub(crate) preallocated_len: u64,
 }
@@ -251,6 +253,7 @@ impl NewSegment {
             header,
             file: self.file,
             path: self.path,
+            marker,
             preallocated_len: preallocate_to.max(self.len),
         })
     }

@@ -263,14 +263,11 @@ impl Segment {
         self.mean_batch_len.store(len.checked_div(count).unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// The length of a read for a batch of which the reader needs about `own_len` bytes. If the
-    /// segment's batches are longer than that but still short, it probably covers all of one, which
-    /// takes less time than a second read.
-    pub(crate) fn whole_batch_len(&self, own_len: usize) -> usize {
-        match usize::try_from(self.mean_batch_len.load(Ordering::Relaxed)) {
-            Ok(mean) if (own_len..=SHORT_BATCH_LEN_MAX).contains(&mean) => 2 * mean,
-            _ => own_len,
-        }
+    /// Returns the length of a read that probably covers a whole batch, if the segment's batches are
+    /// short, and yet much longer than the reader's `own_len`. That takes less time than two reads.
+    pub(crate) fn whole_batch_len(&self, own_len: usize) -> Option<usize> {
+        let mean = usize::try_from(self.mean_batch_len.load(Ordering::Relaxed)).ok()?;
+        (mean / 2 > own_len && mean <= SHORT_BATCH_LEN_MAX).then_some(2 * mean)
     }
 
     /// Marks the file as read-only, which allows the file system layer to close it between reads.

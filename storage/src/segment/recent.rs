@@ -35,7 +35,7 @@ const STEP: usize = 256 << 10;
 /// double it would waste more memory.
 const GROWTH_DIVISOR: usize = 4;
 
-/// Consecutive bytes of a segment, with zeros between its batches and markers.
+/// Consecutive bytes of a segment. It has zeros for the padding before a marker.
 pub(crate) struct Ring {
     /// The file offset of the first byte, or `u64::MAX` if the file alone has the segment.
     start: u64,
@@ -44,11 +44,27 @@ pub(crate) struct Ring {
     needed_from: u64,
     /// The bytes before that offset stay until the ring is longer than this.
     kept_len: u64,
+    demand: Demand,
+}
+
+/// Decides how much of a queue's memory is kept for reuse. It holds the length that the queue needed
+/// before the previous sync.
+#[derive(Debug, Default)]
+pub(crate) struct Demand(usize);
+
+impl Demand {
+    /// Frees the room beyond `floor` items, unless the last two syncs both needed much of it.
+    pub(crate) fn shrink<T>(&mut self, queue: &mut VecDeque<T>, needed: usize, floor: usize) {
+        let usual = needed.min(std::mem::replace(&mut self.0, needed));
+        if queue.capacity() > floor.max(4 * usual) {
+            queue.shrink_to(floor.max(2 * usual));
+        }
+    }
 }
 
 impl Ring {
     pub(crate) const fn at(start: u64) -> Self {
-        Self { start, bytes: VecDeque::new(), needed_from: 0, kept_len: 0 }
+        Self { start, bytes: VecDeque::new(), needed_from: 0, kept_len: 0, demand: Demand(0) }
     }
 
     fn end(&self) -> u64 {
@@ -133,16 +149,14 @@ impl Segment {
         }
     }
 
-    /// Lets the ring drop the bytes before `needed_from`, apart from its last `kept_len` ones. Its
-    /// memory is then reused, unless that is more than `capacity_max` and mostly unused.
-    pub(crate) fn release_recent(&self, needed_from: u64, kept_len: u64, capacity_max: u64) {
+    /// Lets the ring drop the bytes before `needed_from`, as far as it would take more than `memory`.
+    pub(crate) fn release_recent(&self, needed_from: u64, memory: u64) {
         let ring = &mut *self.ring_mut();
-        (ring.needed_from, ring.kept_len) = (needed_from, kept_len);
+        let needed_len = narrow(ring.end() - ring.needed_from.clamp(ring.start, ring.end()));
+        // This leaves the room by which the ring grows.
+        (ring.needed_from, ring.kept_len) = (needed_from, memory / 4 * 3);
         ring.evict_for(ring.end());
-        let len = ring.bytes.len();
-        if ring.bytes.capacity() > narrow(capacity_max).max(2 * len) {
-            ring.bytes.shrink_to_fit();
-        }
+        ring.demand.shrink(&mut ring.bytes, needed_len, narrow(memory - memory / 16));
     }
 
     /// Drops the bytes before the sealed length, and gives the memory to `next` if it is then unused.
@@ -158,7 +172,7 @@ impl Segment {
 
     /// Returns up to `len` bytes at `offset`, if they are in memory.
     pub(crate) fn recent(&self, offset: u64, len: usize) -> Option<Vec<u8>> {
-        let left = self.ring().end().checked_sub(offset).filter(|_| self.is_recent(offset))?;
+        let left = self.is_recent(offset).then(|| self.ring().end().checked_sub(offset))??;
         let mut bytes = vec![0; len.min(narrow(left))];
         (self.copy_recent(&mut bytes, offset) == 0).then_some(bytes)
     }

@@ -1,7 +1,7 @@
 //! The write path: the jobs that make room for a batch, and [`Wal`], which connects them.
 //!
 //! ```text
-//!   Log ─▶ encode ─▶ plan ─▶ admit ──ready──▶ Core::append ─▶ publish
+//!   Log ─▶ encode ─▶ plan ─▶ admit ──ready──▶ Writer::append ─▶ publish
 //!                             ▲ ╰─step─╮
 //!                             ╰────────┴─ run by the write, or queued by try_write
 //! ```

@@ -58,8 +58,10 @@ impl RowLocation<'_> {
     fn batch_len(&self, bytes: u64) -> usize {
         let checksum = self.segment.header.mode().checksum_len() as u64;
         let table = (self.next - self.row.first).saturating_mul(ENTRY_OVERHEAD + checksum);
-        let len = table.saturating_add(BATCH_OVERHEAD + bytes);
-        self.segment.whole_batch_len(usize::try_from(len).unwrap_or(usize::MAX))
+        let len = |bytes| {
+            usize::try_from(table.saturating_add(BATCH_OVERHEAD + bytes)).unwrap_or(usize::MAX)
+        };
+        self.segment.whole_batch_len(len(self.row.estimated_bytes())).unwrap_or(len(bytes))
     }
 }
 

@@ -262,17 +262,16 @@ fn a_replay_reads_in_large_steps_and_opens_no_index_file() {
 }
 
 #[test]
-fn a_lone_entry_takes_one_read_and_its_block_table_another() {
+fn a_lone_entry_of_a_short_batch_takes_one_read() {
     for compresses in [false, cfg!(feature = "compression")] {
         let store = Store::interleaved(compresses);
         // After the first eight groups, the others share a page of each index file.
         assert_eq!(store.count(Call::Open, || store.check_reads()), 2 * 9);
-        let each = 1 + u64::from(compresses);
         for reader in (0..GROUP_COUNT).map(|key| store.reader(key)) {
             reader.published.shared.neighbors.clear();
             let read_all = || assert_eq!(reader.entries(1..41, u64::MAX).flatten().count(), 40);
-            assert_eq!(store.count(Call::Read, read_all), each * 40);
-            assert_eq!(store.count(Call::Read, || _ = reader.at(30).unwrap()), each);
+            assert_eq!(store.count(Call::Read, read_all), 40);
+            assert_eq!(store.count(Call::Read, || _ = reader.at(30).unwrap()), 1);
         }
     }
 }
@@ -281,7 +280,7 @@ fn a_lone_entry_takes_one_read_and_its_block_table_another() {
 #[cfg(feature = "compression")]
 fn groups_that_are_read_in_turn_share_reads_as_far_as_their_neighbors_fit_in_memory() {
     let mut store = Store::interleaved(true);
-    let alone = 2 * 40 * GROUP_COUNT;
+    let alone = 40 * GROUP_COUNT;
     for (memory, releases, reads) in [
         (1 << 20, 1, 1..alone / 3),
         (80 << 10, 1, alone / 2..alone * 3 / 4),

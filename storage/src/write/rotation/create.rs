@@ -233,11 +233,11 @@ impl<'a> SegmentFactory<'a> {
             None => usual_preallocation(end, plan.segment_len),
         };
         let marker = plan.format.encode_first_marker(&plan.newest, plan.shared, new.seq());
-        let BuiltSegment { header, path, preallocated_len, .. } = new.finish(marker, room)?;
-        // No read needs the first marker, so zeros can stand for it.
+        let BuiltSegment { header, path, marker, preallocated_len, .. } =
+            new.finish(marker, room)?;
         match tail.is_empty() {
             true => ring = Ring::at(header.initial_synced_len),
-            false => ring.push(header.initial_synced_len, &[]),
+            false => ring.push(header.initial_synced_len - marker.len() as u64, &marker),
         }
         let segment = Segment::created_in(blank, header, path, plan.at_seal[0].state.end());
         segment.raise_preallocated_len(preallocated_len);

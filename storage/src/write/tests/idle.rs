@@ -126,7 +126,7 @@ fn without_a_worker_reclaim_frees_the_cache_and_the_files_of_an_idle_log() {
             log.append_commands(1, ["x"]).unwrap();
             log.reclaim().unwrap();
         }
-        assert!(cached_len(&log) > 2 << 20 && fs.used() > 12 << 20);
+        assert!(cached_len(&log) > 512 << 10 && fs.used() > 12 << 20);
         (0..2).for_each(|_| log.reclaim().unwrap());
         assert!(cached_len(&log) <= 256 << 10, "{} bytes are cached", cached_len(&log));
         log.reclaim().unwrap();
