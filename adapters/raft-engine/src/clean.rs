@@ -1,35 +1,44 @@
-//! Cleans companions apart from the application's writes: to replace damaged entries, and to free
-//! the space of deleted values on a full disk.
+//! Cleans companions apart from the application's writes: to free the space of obsolete values, and
+//! to replace damaged entries.
 //!
 //! Each step is one batch that appends the values at the front of a companion again, from memory,
 //! and trims. It borrows space if the disk is full, and is shortened until the log accepts it.
+//!
+//! A region cannot return to the values that a step has trimmed, so nothing is cleaned until `garbage`
+//! has found too much of them, a purge has found the directory too large, or the disk is full.
 
 use std::sync::Arc;
 
-use hardlog_adapter_core::key_values::Record;
+use hardlog_adapter_core::key_values::Put;
 
-use crate::{
-    Error, Result,
-    companion::{Companion, Map},
-    region::{Region, WriterState, records_of},
-    store::Store,
-    write,
-};
+use crate::{Error, Result, region::Region, store::Store, write};
 
 /// The companions that one write cleans on a full disk. This bounds its latency.
 const COMPANIONS_PER_WRITE_MAX: usize = 16;
+/// The lengths that are tried for a step. Damage to its batch's header costs all of its values. The
+/// last one only trims the obsolete entries at the front.
+const STEP_LENS: [u64; 5] = [256 << 10, 64 << 10, 16 << 10, 4 << 10, 0];
+/// During a round, a write cleans this multiple of its length, so that the round overtakes the writers.
+const PACE: u64 = 4;
+/// A step counts as at least this long.
+const STEP_COST_MIN: u64 = 1024;
 
 /// Replaces the damaged entries of all companions. Logs each failure, and returns the last.
 pub(crate) fn replace_damaged(store: &Store) -> Option<Error> {
     let mut failure = None;
     for region in store.companion_owners() {
-        let Some(last) = region.lock().companion.as_ref().and_then(|it| it.last_damaged()) else {
+        let damaged = || region.lock().companion.as_ref().and_then(|it| it.last_damaged());
+        if damaged().is_none() {
             continue;
-        };
-        let replaced = clean_through(store, &region, last).and_then(|()| {
+        }
+        let replace = || {
+            while let Some(last) = damaged() {
+                clean(store, &region, Some(last), &mut { u64::MAX })?;
+            }
             // DURABILITY: until this sync, a power cut would leave only the damaged copy of a value.
             store.syncer.sync().map_err(Error::from_log)
-        });
+        };
+        let replaced = replace();
         let region = region.id;
         match replaced {
             Ok(()) => {
@@ -44,60 +53,74 @@ pub(crate) fn replace_damaged(store: &Store) -> Option<Error> {
     failure
 }
 
-/// Trims the companions with the most garbage, if a write has found the disk full. The log counts
-/// that garbage as live until then. The next such write continues, also after a failure.
-pub(crate) fn free_space_if_needed(store: &Store) {
-    if !store.take_needs_space() {
-        return;
-    }
-    let find = |id| store.find(id);
-    for region in store.garbage.take_changed().into_iter().filter_map(find) {
-        let mut state = region.lock();
-        let len = examine(&region, &state, Companion::garbage_len);
-        if let Some(companion) = &mut state.companion {
-            store.garbage.record_len(region.id, companion, len);
+/// Does the cleaning that falls to a write of `len` bytes. If that has found the disk full, it frees
+/// the companions with the most garbage, which the log counts as live until then.
+pub(crate) fn after_write(store: &Store, len: u64) {
+    if store.take_needs_space() {
+        for id in store.garbage.due(COMPANIONS_PER_WRITE_MAX) {
+            free(store, id, &mut { u64::MAX });
         }
     }
-    for region in store.garbage.due(COMPANIONS_PER_WRITE_MAX).into_iter().filter_map(find) {
-        let last = examine(&region, &region.lock(), Companion::last_garbage);
-        // DURABILITY: no sync. The log syncs a trim before it deletes a segment.
-        if let Some(last) = last
-            && let Err(error) = clean_through(store, &region, last)
-        {
-            let region = region.id;
-            store.garbage.record_failure(region);
-            tracing::debug!(%error, region, "failed to free the space of deleted key-values");
+    continue_round(store, PACE * len);
+}
+
+/// Cleans the companions of the current round, until it has appended about `credit` bytes.
+pub(crate) fn continue_round(store: &Store, mut credit: u64) {
+    while let Some(id) = store.garbage.next_in_round().filter(|_| credit > 0) {
+        if free(store, id, &mut credit) {
+            store.garbage.remove_from_round(id);
         }
     }
 }
 
-/// Calls `call` with a region's companion, its puts and the records of the head, if it has entries.
-fn examine(
-    region: &Region,
-    state: &WriterState,
-    call: impl FnOnce(&Companion, &Map, &[Record<'_>]) -> Option<u64>,
-) -> Option<u64> {
-    let view = region.view();
-    let head: Vec<_> = records_of(&view.head).collect();
-    call(state.companion.as_ref()?, view.map.as_ref()?, &head)
+/// Like [`clean`], but a failure only ends the attempt, because the garbage costs nothing but space.
+fn free(store: &Store, id: u64, credit: &mut u64) -> bool {
+    let Some(region) = store.find(id) else { return true };
+    clean(store, &region, None, credit).unwrap_or_else(|error| {
+        let rank = region.lock().companion.as_ref().map(|companion| companion.rank);
+        store.garbage.record_failure(id, rank.unwrap_or_default());
+        *credit = credit.saturating_sub(STEP_LENS[0]);
+        tracing::debug!(%error, region = id, "failed to free the space of obsolete key-values");
+        true
+    })
 }
 
-/// Cleans a region's companion up to the entry `last`. Other writes may run between the steps.
-fn clean_through(store: &Store, region: &Arc<Region>, last: u64) -> Result<()> {
-    let key = region.lock().companion.as_ref().map(|companion| companion.key);
-    let is_unfinished = |it: &Companion| Some(it.key) == key && !it.is_empty() && it.keeps(last);
+/// Continues the pass over a region's companion, or starts one if that has enough garbage or a
+/// `damaged` entry. Returns false if the `credit` has ended first. Other writes may run between steps.
+fn clean(
+    store: &Store,
+    region: &Arc<Region>,
+    damaged: Option<u64>,
+    credit: &mut u64,
+) -> Result<bool> {
+    let mut level = 0;
+    let mut has_started = false;
+    let mut refusal = None;
     loop {
-        let state = region.lock();
-        if !state.companion.as_deref().is_some_and(is_unfinished) {
-            return Ok(());
-        }
-        let written = write::clean_step(store, region, state, last);
         let mut state = region.lock();
-        let Some(companion) = &mut state.companion else { return Ok(()) };
-        match written {
-            Ok(()) => companion.lengthen_step(),
-            Err(error) if error.is_too_large() && companion.shorten_step() => {}
+        let view = region.view();
+        let Some((companion, map)) = state.companion.as_mut().zip(view.map.as_ref()) else {
+            return Ok(true);
+        };
+        let starts = !has_started && (damaged.is_some() || companion.rank.is_worth_cleaning());
+        let is_done = !starts && !companion.is_in_pass();
+        if is_done || *credit == 0 {
+            return Ok(is_done);
+        }
+        has_started = true;
+        let step = companion.next_step(map, STEP_LENS[level], damaged);
+        drop(view);
+        // DURABILITY: no sync. The log syncs a trim before it deletes a segment.
+        match write::clean_step(store, region, state, &step) {
+            Ok(()) if STEP_LENS[level] == 0 => return refusal.map_or(Ok(true), Err),
+            Ok(()) => level = level.saturating_sub(1),
+            Err(error) if error.is_too_large() && STEP_LENS[level] > 0 => {
+                level += 1;
+                refusal = Some(error);
+            }
             Err(error) => return Err(error),
         }
+        let len: u64 = step.puts.iter().map(Put::stored_len).sum();
+        *credit = credit.saturating_sub(len.max(STEP_COST_MIN));
     }
 }

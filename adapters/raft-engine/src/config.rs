@@ -129,6 +129,11 @@ impl Config {
         dir.ancestors().find_map(|dir| fs2::total_space(dir).ok()).filter(|len| *len > 0)
     }
 
+    /// The bytes of obsolete key-values that are kept, however few the current ones are.
+    pub(crate) fn garbage_len_max(&self) -> u64 {
+        GARBAGE_LEN_MAX.min(GARBAGE_SEGMENTS_MAX * self.segment_size(self.volume_len()))
+    }
+
     /// The size of a segment on a volume with `volume_len` bytes in all. That does not change while
     /// the disk fills, as its free space would.
     pub(crate) fn segment_size(&self, volume_len: Option<u64>) -> u64 {
@@ -148,6 +153,10 @@ const CACHE_LEN: u64 = 2 << 20;
 /// The log's reserve, its spare files and its newest segment take about five segments. They count
 /// towards the purge threshold, and must leave room for the entries.
 const SEGMENTS_PER_THRESHOLD_MIN: u64 = 8;
+/// Obsolete key-values may fill this many segments, which is at most half of the purge threshold.
+const GARBAGE_SEGMENTS_MAX: u64 = 4;
+/// Each open reads them, and the log's index takes memory for them.
+const GARBAGE_LEN_MAX: u64 = 128 << 20;
 /// Shorter segments would have less room for votes on a full disk.
 const SHORTENED_SEGMENT_MIN: u64 = 8 << 20;
 /// The reserve for a full disk grows with the segments. On a small volume, speed is not worth that.

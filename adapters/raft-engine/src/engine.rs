@@ -53,7 +53,7 @@ impl<F: FileSystem> Engine<F> {
         }
         let store = self.store();
         let written = write::write(store, log_batch, sync);
-        clean::free_space_if_needed(store);
+        clean::after_write(store, len as u64);
         let written = match written {
             Err(failure) if failure.error.is_disk_full() => {
                 self.write_on_full_disk(log_batch, sync, &failure)
@@ -397,7 +397,9 @@ impl<F: FileSystem> Engine<F> {
     }
 
     fn value(&self, id: u64, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.store().find(id).map_or(Ok(None), |region| region.get(key, &self.store().syncs))
+        let found = self.store().table().get(&id).map(|region| region.get(key));
+        let (value, pending) = found.unwrap_or_default();
+        self.store().syncs.wait(pending).map(|()| value)
     }
 
     fn indexes(&self, id: u64) -> Range<u64> {

@@ -1,68 +1,114 @@
-//! Ranks companions by their garbage, so that a write on a full disk need not examine all of them.
+//! Ranks the companions that are worth cleaning by their garbage, and decides when they have too much.
 //!
-//! INVARIANT: a companion's rank is current, unless its region is among the changed ones or a
-//! thread has taken it from there. Both are updated under the region's lock.
+//! They are then all cleaned in one *round*, so that the log can delete the old segments without a
+//! rewrite. A round appends less than it frees. A write on a full disk takes the first few instead.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::BTreeSet,
     mem,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use crate::companion::Companion;
 
-pub(crate) struct GarbageIndex(Mutex<Regions>);
+/// A companion is worth cleaning if its garbage exceeds its length divided by this number. The log
+/// does not reclaim less.
+const GARBAGE_DIVISOR: u64 = 4;
+/// Garbage counts in this unit, which a step of cleaning may itself add to the log.
+const GARBAGE_UNIT: u64 = 4096;
+
+#[derive(Default)]
+pub(crate) struct GarbageIndex {
+    /// The garbage that starts no round, however little is live.
+    tolerated_len: u64,
+    regions: Mutex<Regions>,
+    has_round: AtomicBool,
+}
+
+/// The bytes in a companion when its garbage last changed. Both are 0 unless it is worth cleaning.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Rank {
+    garbage_len: u64,
+    live_len: u64,
+}
 
 #[derive(Default)]
 struct Regions {
-    /// The regions that were written since their garbage was measured.
-    changed: HashSet<u64>,
-    /// The bytes of garbage of each region that is worth cleaning.
-    lens: HashMap<u64, u64>,
-    /// The same, as pairs of bytes and region.
+    /// Pairs of garbage and region.
     ranked: BTreeSet<(u64, u64)>,
-    /// The rank of the last region whose cleaning has failed since [`GarbageIndex::due`].
+    /// The sum of their ranks.
+    total: Rank,
+    /// The regions that the current round has yet to clean, from last to first.
+    round: Vec<u64>,
+    /// The pair of the last region whose cleaning has failed since [`GarbageIndex::due`].
     failed: Option<(u64, u64)>,
 }
 
+impl Rank {
+    pub(crate) const fn is_worth_cleaning(self) -> bool {
+        self.garbage_len > 0
+    }
+}
+
 impl GarbageIndex {
-    /// Starts with all regions that have a companion.
-    pub(crate) fn new(owners: HashSet<u64>) -> Self {
-        Self(Mutex::new(Regions { changed: owners, ..Regions::default() }))
+    pub(crate) fn new(tolerated_len: u64) -> Self {
+        Self { tolerated_len, ..Self::default() }
     }
 
-    /// Records a write to a region. Only the first one after a measurement takes the lock.
-    pub(crate) fn record_change(&self, region: u64, companion: &mut Companion) {
-        if !mem::replace(&mut companion.is_changed, true) {
-            self.lock().changed.insert(region);
+    /// Updates the rank of a region after a write. That rarely takes the lock.
+    pub(crate) fn record(&self, region: u64, companion: &mut Companion) {
+        let totals = companion.state.totals;
+        let garbage_len = totals.len - totals.live_len;
+        let mut new = Rank::default();
+        if garbage_len >= GARBAGE_UNIT.max(totals.len / GARBAGE_DIVISOR) {
+            let garbage_len = garbage_len / GARBAGE_UNIT * GARBAGE_UNIT;
+            new = Rank { garbage_len, live_len: totals.live_len };
         }
-    }
-
-    /// Takes the changed regions. The caller must measure each one.
-    pub(crate) fn take_changed(&self) -> HashSet<u64> {
-        mem::take(&mut self.lock().changed)
-    }
-
-    /// Records a measurement, which is `None` if the companion is not worth cleaning.
-    pub(crate) fn record_len(&self, region: u64, companion: &mut Companion, len: Option<u64>) {
-        companion.is_changed = false;
+        if new.garbage_len == companion.rank.garbage_len {
+            return;
+        }
+        let old = mem::replace(&mut companion.rank, new);
         let mut regions = self.lock();
-        regions.remove(region);
-        if let Some(len) = len {
-            regions.lens.insert(region, len);
-            regions.ranked.insert((len, region));
+        let Regions { ranked, total, .. } = &mut *regions;
+        ranked.remove(&(old.garbage_len, region));
+        ranked.extend(new.is_worth_cleaning().then_some((new.garbage_len, region)));
+        total.garbage_len = total.garbage_len - old.garbage_len + new.garbage_len;
+        total.live_len = total.live_len - old.live_len + new.live_len;
+        if total.garbage_len > total.live_len.max(self.tolerated_len) {
+            drop(regions);
+            self.start_round();
         }
     }
 
-    /// Forgets a region that has lost its companion.
-    pub(crate) fn remove(&self, region: u64) {
-        self.lock().remove(region);
+    /// Starts a round, unless one is running.
+    pub(crate) fn start_round(&self) {
+        let mut regions = self.lock();
+        if regions.round.is_empty() {
+            regions.round = regions.ranked.iter().map(|&(_, region)| region).collect();
+            self.has_round.store(!regions.round.is_empty(), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn next_in_round(&self) -> Option<u64> {
+        if self.has_round.load(Ordering::Relaxed) {
+            self.lock().round.last().copied()
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn remove_from_round(&self, region: u64) {
+        let mut regions = self.lock();
+        regions.round.pop_if(|last| *last == region);
+        self.has_round.store(!regions.round.is_empty(), Ordering::Relaxed);
     }
 
     /// Records that a region could not be cleaned.
-    pub(crate) fn record_failure(&self, region: u64) {
-        let mut regions = self.lock();
-        regions.failed = regions.lens.get(&region).map(|&len| (len, region));
+    pub(crate) fn record_failure(&self, region: u64, rank: Rank) {
+        self.lock().failed = Some((rank.garbage_len, region));
     }
 
     /// Up to `count` regions, in the order of decreasing garbage. After a failure, they start below
@@ -75,16 +121,7 @@ impl GarbageIndex {
     }
 
     fn lock(&self) -> MutexGuard<'_, Regions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Regions {
-    fn remove(&mut self, region: u64) {
-        self.changed.remove(&region);
-        if let Some(len) = self.lens.remove(&region) {
-            self.ranked.remove(&(len, region));
-        }
+        self.regions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -94,13 +131,12 @@ mod tests {
 
     #[test]
     fn regions_that_cannot_be_cleaned_do_not_hold_up_the_others() {
-        let lens: HashMap<_, _> = (1..=5).map(|region| (region, region * 1000)).collect();
-        let ranked = lens.iter().map(|(&region, &len)| (len, region)).collect();
-        let index = GarbageIndex(Mutex::new(Regions { lens, ranked, ..Regions::default() }));
+        let index = GarbageIndex::default();
+        index.lock().ranked.extend((1..=5).map(|region| (region * 1000, region)));
         for expected in [[5, 4], [3, 2], [1, 5]] {
             assert_eq!(index.due(2), expected);
             for region in expected {
-                index.record_failure(region);
+                index.record_failure(region, Rank { garbage_len: region * 1000, live_len: 0 });
             }
         }
         assert_eq!(index.due(2), [4, 3]);

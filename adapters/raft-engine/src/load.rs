@@ -8,24 +8,24 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     fmt::Write,
+    mem,
     sync::Arc,
 };
 
 use hardlog::{DataLoss, Groups, HardState, Index, Log, LogReader, error::Damage};
-use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, Record, join_head};
+use hardlog_adapter_core::key_values::{Contents, Header, OWNER_SLOT, Record, Replay, join_head};
 
 use crate::{
     Config, Error, RecoveryMode, Result,
-    companion::{Companion, Loaded, Replay},
+    companion::Companion,
     realign::{self, Step, first_suspect},
     region::{Region, records_of},
     store::{Keys, Store, Table},
 };
 
-/// An error describes at most this many regions, and only names the others.
+/// An error describes this many regions, and any others that can be kept only without some values.
 const DESCRIBED_MAX: usize = 2;
-const FOREIGN: &str =
-    "its group was not written by this release of hardlog-raft-engine, or has lost its first write";
+const FOREIGN: &str = "its group was not written by this release of hardlog-raft-engine";
 /// The condition under which a node may continue without some of its regions.
 const REJOIN: &str = "if each removed or missing replica will join its peers as a new member";
 
@@ -53,7 +53,7 @@ enum Cause {
          missing, have an older value, or return after their deletion{}",
         if *.has_loss { ", and it has also lost synced writes" } else { "" }
     )]
-    LostValues { count: usize, has_loss: bool },
+    LostValues { count: u64, has_loss: bool },
     #[error(
         "it has lost synced writes, and not all of its values of that time are left, so keys may be \
          missing, have older or newer values, or return after their deletion"
@@ -136,37 +136,47 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
             acknowledged => acknowledged.map_err(Error::from_log)?,
         }
     }
-    let shares_markers = config.recovery_mode != RecoveryMode::AbsoluteConsistency;
-    Ok(Store::new(groups, table, keys, shares_markers))
+    Ok(Store::new(groups, table, keys, config))
 }
 
 impl Loader<'_> {
     fn read_groups(&mut self) -> Result<()> {
-        let mut links = Vec::new();
+        let mut owners = Vec::new();
         for group in self.groups.list() {
             if let Some(damage) = group.damage {
                 self.corrupt.insert(group.key, damage);
                 continue;
             }
             let log = self.groups.get(group.key).map_err(Error::from_log)?;
-            if let Some(link) = self.read_group(group.key, log) {
-                links.push(link);
+            owners.extend(self.read_group(group.key, log));
+        }
+        let starts = owners.iter().filter_map(|id| Some((*id, self.start_replay(*id)?)));
+        let mut replays: Vec<_> = starts.collect();
+        let places: HashMap<_, _> = replays.iter().map(|it| it.1.link.key).zip(0..).collect();
+        // This reads the files in one pass. `Companion::load` continues at the first error.
+        for (key, entry) in self.groups.replay(places.keys().map(|&key| (key, None))) {
+            let (_, replay) = &mut replays[places[&key]];
+            if let Some(entry) = entry.ok().filter(|entry| entry.index() == replay.indexes.end) {
+                replay.push(entry.index(), &entry.payload);
             }
         }
-        let mut started = Companion::replay_all(self.groups, links.iter().map(|(_, it)| it.key));
-        for (id, link) in links {
-            self.attach_companion(id, link, started.remove(&link.key))?;
+        for (id, replay) in replays {
+            self.attach_companion(id, replay)?;
         }
-        for (key, damage) in std::mem::take(&mut self.corrupt) {
+        for (key, damage) in mem::take(&mut self.corrupt) {
             self.add_damage(key, key, Cause::Other(format!("its log is corrupt: {damage}")));
         }
-        for key in std::mem::take(&mut self.ownerless) {
-            self.add_damage(key, key, Cause::Other(FOREIGN.to_owned()));
+        for key in mem::take(&mut self.ownerless) {
+            // It was created in a lost batch, and no head links to it.
+            let log = self.groups.get(key).map_err(Error::from_log)?;
+            let last = log.last_log_index().and_then(|last| log.at(last).ok());
+            let is_companion = last.is_some_and(|it| Record::split_entry(&it.payload).is_some());
+            let step = if is_companion { Step::Remove(key) } else { Step::Link(key, None) };
+            self.accept(key, Some(key), Cause::LostWrites, [step]);
         }
-        for (key, owner) in std::mem::take(&mut self.companions) {
-            let log = self.groups.get(key).map_err(Error::from_log)?.reader();
-            let has_loss = |it: &Arc<Region>| has_lost_writes(&it.reader) || has_lost_writes(&log);
-            if self.table.get(&owner).is_some_and(has_loss) {
+        for (key, owner) in mem::take(&mut self.companions) {
+            let region = self.table.get(&owner).map(|region| has_lost_writes(&region.reader));
+            if self.has_loss(key) || region.unwrap_or_else(|| self.has_loss(owner)) {
                 // The region has returned to a time before this companion.
                 self.accept(owner, Some(key), Cause::LostWrites, [Step::Remove(key)]);
             } else {
@@ -185,8 +195,8 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Classifies a group. Returns the id and the link if it is a region with a companion.
-    fn read_group(&mut self, key: u64, log: Log) -> Option<(u64, CompanionLink)> {
+    /// Classifies a group. Returns the id if it is a region with a companion.
+    fn read_group(&mut self, key: u64, log: Log) -> Option<u64> {
         let reader = log.reader();
         self.loss = self.loss.max(reader.data_loss());
         // `attach_companion` decides about a companion's losses.
@@ -218,51 +228,54 @@ impl Loader<'_> {
             self.keys.hidden.insert(key, id);
         }
         self.table.insert(id, Arc::new(Region::new(id, key, log, &head)));
-        header.companion.map(|link| (id, link))
+        header.companion.map(|_| id)
     }
 
-    fn attach_companion(
-        &mut self,
-        id: u64,
-        link: CompanionLink,
-        started: Option<Replay>,
-    ) -> Result<()> {
-        if let Some(damage) = self.corrupt.remove(&link.key) {
-            let why = format!("its key-values are corrupt: {damage}");
-            self.add_damage(id, link.key, Cause::Other(why));
+    /// Starts to replay the companion of a region, if that has one.
+    fn start_replay(&self, id: u64) -> Option<Replay> {
+        let view = self.table[&id].view();
+        let (header, records) = Header::split(&view.head)?;
+        let link = header.companion?;
+        let first = self.groups.get(link.key).map_or(0, |log| log.first_log_index());
+        Some(Replay::new(link, records, first))
+    }
+
+    fn has_loss(&self, key: u64) -> bool {
+        self.groups.get(key).is_ok_and(|log| has_lost_writes(&log.reader()))
+    }
+
+    fn attach_companion(&mut self, id: u64, started: Replay) -> Result<()> {
+        let key = started.link.key;
+        if let Some(damage) = self.corrupt.remove(&key) {
+            self.add_damage(id, key, Cause::Other(format!("its key-values are corrupt: {damage}")));
             return Ok(());
         }
-        let why = format!("some of its key-values, in group {}, are damaged or lost", link.key);
+        let other =
+            || Cause::Other(format!("some of its key-values, in group {key}, are damaged or lost"));
         let region = Arc::clone(&self.table[&id]);
-        let has_loss = has_lost_writes(&region.reader)
-            || self.groups.get(link.key).is_ok_and(|log| has_lost_writes(&log.reader()));
-        if self.ownerless.remove(&link.key) {
-            self.accept(id, Some(link.key), Cause::LostWrites, [Step::Own(link.key, id)]);
-        } else if self.companions.remove(&link.key).is_none() {
-            let cause = if has_loss { Cause::MixedValues } else { Cause::Other(why) };
+        let has_loss = has_lost_writes(&region.reader) || self.has_loss(key);
+        if self.ownerless.remove(&key) {
+            self.accept(id, Some(key), Cause::LostWrites, [Step::Own(key, id)]);
+        } else if self.companions.remove(&key).is_none() {
+            let cause = if has_loss { Cause::MixedValues } else { other() };
             self.accept(id, None, cause, [Step::Link(region.key, None)]);
             return Ok(());
         }
-        let head = region.view().head.clone();
-        let head: Vec<_> = records_of(&head).collect();
-        let Some(loaded) = Companion::load(self.groups, link, &head, started)? else {
-            self.add_damage(id, link.key, Cause::Other(why));
-            return Ok(());
-        };
-        if !loaded.is_current && !has_loss && loaded.skipped_count == 0 {
+        let (companion, replay) =
+            Companion::load(self.groups, started, records_of(&region.view().head))?;
+        if !replay.is_current() && !has_loss && replay.skipped_count == 0 {
             // These can be another node's values.
-            self.add_damage(id, link.key, Cause::Other(why));
-        } else if let Some((cause, steps)) = realignment(&region, (link, &head), &loaded, has_loss)
-        {
-            self.accept(id, Some(link.key), cause, steps);
+            self.add_damage(id, key, other());
+        } else if let Some((cause, steps)) = realignment(&region, &companion, &replay, has_loss) {
+            self.accept(id, Some(key), cause, steps);
         }
-        // An older value, or another node's, can have the same digest as the lost one.
-        if self.is_unaccepted(id, &loaded.companion.log.reader()) {
-            self.add_damage(id, link.key, Cause::LostWrites);
+        // The digest cannot show that the last batches are lost.
+        if self.is_unaccepted(id, &companion.log.reader()) {
+            self.add_damage(id, key, Cause::LostWrites);
         }
-        region.lock().companion = Some(Box::new(loaded.companion));
-        region.view_mut().map = Some(loaded.map);
-        self.keys.hidden.insert(link.key, id);
+        region.lock().companion = Some(Box::new(companion));
+        region.view_mut().map = Some(Arc::new(replay.map));
+        self.keys.hidden.insert(key, id);
         Ok(())
     }
 
@@ -354,31 +367,31 @@ fn has_lost_writes(log: &LogReader) -> bool {
 /// What a region loses, and needs, if its head may not describe its companion.
 fn realignment(
     region: &Region,
-    (link, head): (CompanionLink, &[Record<'_>]),
-    Loaded { companion, map, is_current, skipped_count }: &Loaded,
+    companion: &Companion,
+    replay: &Replay,
     has_loss: bool,
 ) -> Option<(Cause, Vec<Step>)> {
     let is_older = has_lost_writes(&region.reader);
-    let suspect = first_suspect(&region.reader).filter(|_| is_older && !map.is_empty());
-    if *is_current && suspect.is_none() {
-        return None;
+    let lost_values = match replay.skipped_count {
+        0 => Cause::MixedValues,
+        count => Cause::LostValues { count, has_loss },
+    };
+    let earlier = replay.linked_end().filter(|(end, _)| is_older && *end < replay.indexes.end);
+    if let Some((end, is_whole)) = earlier {
+        let cause = if is_whole { Cause::LostWrites } else { lost_values };
+        return Some((cause, vec![Step::Truncate(companion.key, end)]));
     }
-    let end = if is_older { companion.end_at(link, head) } else { None };
-    Some(match (end, suspect, *skipped_count) {
-        (Some(end), ..) if end < companion.log.next_log_index() => {
-            (Cause::LostWrites, vec![Step::Truncate(link.key, end)])
-        }
-        (Some(_), ..) => return None,
-        (None, Some(from), _) => (Cause::LaterValues(from), vec![Step::Truncate(region.key, from)]),
-        (None, None, 0) if map.is_empty() => {
-            (Cause::MixedValues, vec![Step::Link(region.key, None), Step::Remove(link.key)])
-        }
-        (None, None, 0) => {
-            (Cause::MixedValues, vec![Step::Link(region.key, Some(companion.link(map, head)))])
-        }
-        // `clean::replace_damaged` trims the unreadable entries, and stores the new digest.
-        (None, None, count) => (Cause::LostValues { count, has_loss }, Vec::new()),
-    })
+    // `clean::replace_damaged` then trims any unreadable entries.
+    let link = Step::Link(region.key, Some(companion.exact_link()));
+    let suspect = first_suspect(&region.reader).filter(|_| is_older);
+    if let Some(from) = suspect.filter(|_| replay.may_follow_replacement()) {
+        return Some((Cause::LaterValues(from), vec![Step::Truncate(region.key, from), link]));
+    }
+    let cause = match replay.link.contents {
+        Contents::Exact { first, end, .. } if replay.indexes != (first..end) => Cause::MixedValues,
+        _ => lost_values,
+    };
+    (!replay.is_current()).then(|| (cause, vec![link]))
 }
 
 /// Whether a group stores nothing.
@@ -391,8 +404,10 @@ fn is_blank(reader: &LogReader) -> bool {
 
 fn describe(damaged: &BTreeMap<u64, Cause>, dir: &str, command: &str) -> String {
     let mut text = String::new();
-    for (id, why) in damaged.iter().take(DESCRIBED_MAX) {
-        let _ = write!(text, "region {id} is damaged: {why}; ");
+    for (at, (id, why)) in damaged.iter().enumerate() {
+        if at < DESCRIBED_MAX || !matches!(why, Cause::LostWrites | Cause::Other(_)) {
+            let _ = write!(text, "region {id} is damaged: {why}; ");
+        }
     }
     if damaged.len() > DESCRIBED_MAX {
         let _ = write!(text, "{} regions are damaged in all; ", damaged.len());

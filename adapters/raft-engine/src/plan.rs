@@ -1,26 +1,28 @@
 //! Translates the changes of one region into operations on its group and its companion.
 //!
-//! Changes of keys collect in the region's head, which every such write replaces. When they outgrow
-//! it, they all move to the companion. A few small keys that change with every write therefore
-//! never become entries, even beside a large map.
+//! A few short changes of keys stay in the region's head, which every such write replaces, so the
+//! Raft state that accompanies each append never becomes an entry. The other changes go to the
+//! companion, as [`Overflow`] describes.
 //!
 //! A full disk refuses entries but accepts slots. The changes can then stay in a longer head, until
 //! a later change finds room. `write` chooses between that and borrowing space for the entries.
 //!
-//! INVARIANT: a companion that has entries has a put that the head does not override. Otherwise the
-//! write drops all of them.
+//! INVARIANT: while a region has entries, each batch that writes to its companion also saves the
+//! companion's range in the head. A head from before a lost batch thus names the values of its time.
 
-use std::{ops::Range, time::Instant};
+use std::{mem, ops::Range, time::Instant};
 
 use bytes::Bytes;
 use hardlog::{Batch, Class, Entry, Log, Ticket, types::META_LEN_MAX};
-use hardlog_adapter_core::key_values::{HEAD_LEN_MAX, HEAD_SLOT, Header, Record};
+use hardlog_adapter_core::key_values::{
+    Contents, HEAD_LEN_MAX, HEAD_SLOT, Header, Map, Put, Record,
+};
 use smallvec::SmallVec;
 
 use crate::{
     Command, Error, Result,
     batch::{Change, Item},
-    companion::{Cleaning, CompanionPlan, Map, Stored, overridden},
+    companion::{Changes, CleaningStep, CompanionPlan},
     pending::Pending,
     region::{Region, View, WriterState, records_of},
     store::{ShortList, Space, Store},
@@ -29,8 +31,10 @@ use crate::{
 /// The usual limit for the records of a head. Every segment starts with a copy of all heads, and a
 /// companion would add about as much to that.
 const RECORDS_LEN_MAX: usize = 256;
-/// A change that replaces a longer record goes to the companion at once, which frees that record.
-const HIDDEN_LEN_MAX: usize = 4096;
+/// The same with the longest header.
+const SHORT_HEAD_LEN_MAX: usize = RECORDS_LEN_MAX + 64;
+/// A change of a key in the head counts as part of that if its record is no longer than this.
+const SHORT_RECORD_LEN_MAX: usize = 64;
 
 /// The changed keys of a region. The usual number of them needs no allocation.
 type RecordList<'a> = SmallVec<Record<'a>, 8>;
@@ -47,7 +51,13 @@ pub(crate) struct Form {
 /// Where a write stores changed keys that exceed the usual limit of a head.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Overflow {
-    Companion(Cleaning),
+    /// In the companion, while the other records stay in the head if they can, so that a put is
+    /// written once. Only the changes that accompany entries displace them. A region without entries
+    /// adds nothing to its head once it has a companion, so that a put writes to only one group.
+    Companion,
+    /// In the companion, together with the other records. That empties the head, so the fewest batches
+    /// need space for entries.
+    CompanionWithHead,
     Head,
     /// In the head, unless that makes it longer.
     HeadWithoutGrowth,
@@ -64,6 +74,8 @@ pub(crate) struct Planner<'a> {
     head: Vec<u8>,
     heads: SmallVec<u8, 64>,
     pub(crate) started: Instant,
+    /// Set if the batch only cleans a companion.
+    pub(crate) step: Option<&'a CleaningStep>,
 }
 
 /// The encoded entries of a `LogBatch`, and its keys and values.
@@ -82,15 +94,11 @@ pub(crate) struct RegionPlan {
     entries_len: Option<u64>,
     /// The lowest index that it writes.
     pub(crate) first_appended: Option<u64>,
+    /// Whether it appends anywhere but at the end.
+    replaces: bool,
     /// The place of the new head in `Planner::heads`, if it changes.
     head: Option<Range<usize>>,
-    companion: Option<Box<CompanionWrite>>,
-}
-
-/// The same for a companion.
-struct CompanionWrite {
-    ops: Batch,
-    plan: CompanionPlan,
+    companion: Option<Box<CompanionPlan>>,
 }
 
 /// What a batch does to the keys of a region.
@@ -113,6 +121,7 @@ impl<'a> Planner<'a> {
             head: Vec::new(),
             heads: SmallVec::new(),
             started: Instant::now(),
+            step: None,
         }
     }
 
@@ -153,18 +162,12 @@ impl<'a> Planner<'a> {
                 }
             }
         }
-        if !keys.is_cleaned && keys.records.is_empty() && view.exists() && !self.is_cleaning_step()
-        {
+        if let Some(step) = self.step {
+            keys.records.extend(step.puts.iter().map(Put::record));
+        } else if self.add_simple((region, &view), state, &mut keys, plan) {
             return Ok(());
         }
-        if !keys.is_cleaned
-            && state.companion.is_none()
-            && self.overwrite(&view, &keys.records, plan)
-        {
-            return Ok(());
-        }
-        self.head.clear();
-        plan.companion = self.add_keys(region, &view, state, &keys)?;
+        plan.companion = self.add_keys((region, &view), state, &mut keys, plan)?;
         if ends_with_clean(items) {
             self.head.clear();
         }
@@ -172,10 +175,43 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// A shortcut for [`Self::add_keys`], for a region without a companion. Most writes replace
-    /// values of a short head with others of the same lengths. Returns false for any other write.
+    /// A shortcut for [`Self::add_keys`], for the usual writes, which need not encode a head. Returns
+    /// false for any other write.
+    fn add_simple(
+        &mut self,
+        (region, view): (&Region, &View),
+        state: &WriterState,
+        keys: &mut KeyChanges<'_>,
+        plan: &mut RegionPlan,
+    ) -> bool {
+        let contents = state.companion.as_ref().and_then(|companion| companion.state.contents);
+        let is_latest = contents == Some(Contents::Latest);
+        let changes_link =
+            contents.is_some() && plan.replaces || is_latest && !plan.indexes.is_empty();
+        if keys.is_cleaned || !view.exists() || changes_link {
+            return false;
+        }
+        if keys.records.is_empty() {
+            return true;
+        }
+        if is_latest && self.overflow == Overflow::Companion {
+            keep_latest(&mut keys.records);
+            if records_of(&view.head).all(|old| find(&keys.records, old.key).is_none()) {
+                let changes = Changes {
+                    map: view.map.as_deref(),
+                    appended: &keys.records,
+                    ..Changes::default()
+                };
+                plan.companion = state.companion.as_ref().map(|it| it.plan(region.id, &changes));
+                return true;
+            }
+        }
+        self.overwrite(view, &keys.records, plan)
+    }
+
+    /// Replaces values of a short head with others of the same lengths, if `changes` are only such.
     fn overwrite(&mut self, view: &View, changes: &[Record<'_>], plan: &mut RegionPlan) -> bool {
-        if !view.exists() || view.head.len() > RECORDS_LEN_MAX {
+        if view.head.len() > SHORT_HEAD_LEN_MAX {
             return false;
         }
         let start = self.heads.len();
@@ -196,60 +232,47 @@ impl<'a> Planner<'a> {
         true
     }
 
-    fn is_cleaning_step(&self) -> bool {
-        matches!(self.overflow, Overflow::Companion(Cleaning::Through(_)))
-    }
-
-    /// Encodes the region's new head in `self.head`, and adds any changes of its companion.
+    /// Encodes the region's new head in `self.head`, and plans any changes of its companion.
     fn add_keys(
         &mut self,
-        region: &Region,
-        view: &View,
+        (region, view): (&Region, &View),
         state: &mut WriterState,
-        keys: &KeyChanges<'_>,
-    ) -> Result<Option<Box<CompanionWrite>>> {
-        let mut records = RecordList::new();
-        collect_latest(&keys.records, if keys.is_cleaned { &[] } else { &view.head }, &mut records);
-        // The puts of the companion, unless the write drops all of them.
-        let has_others = |map: &Map| {
-            records.len() < map.size() || overridden(map, &records).count() < map.size()
-        };
-        let map = view.map.as_ref().filter(|map| !keys.is_cleaned && has_others(map));
-        let has_skipped = state.companion.as_ref().is_some_and(|it| it.has_skipped_entries());
-        let is_stored = |key: &[u8]| map.is_some_and(|map| has_skipped || map.contains_key(key));
-        records.retain(|record| record.value.is_some() || is_stored(record.key));
-        let is_long = |put: &Stored| put.encoded.len() > HIDDEN_LEN_MAX;
-        let overflows = records.iter().map(Record::encoded_len).sum::<usize>() > RECORDS_LEN_MAX
-            || map.is_some_and(|map| overridden(map, &records).any(is_long))
-            || self.is_cleaning_step();
-        // If the records move to the companion, how that is cleaned.
-        let moves = match self.overflow {
-            Overflow::Companion(cleaning) if overflows => Some(cleaning),
-            _ => None,
-        };
-        if moves.is_some() && state.companion.is_none() {
+        keys: &mut KeyChanges<'_>,
+        plan: &RegionPlan,
+    ) -> Result<Option<Box<CompanionPlan>>> {
+        let is_cleaned = keys.is_cleaned;
+        let is_dropped = |map: &Map| is_cleaned || self.step.is_some() && map.is_empty();
+        let map = view.map.as_deref().filter(|map| !is_dropped(map));
+        keep_latest(&mut keys.records);
+        let mut added: RecordList<'_> = keys.records.iter().copied().collect();
+        let mut head = update_head(if is_cleaned { &[] } else { &view.head }, &mut added);
+        if map.is_none() {
+            head.retain(|record| record.value.is_some());
+            added.retain(|record| record.value.is_some());
+        }
+        let (keeps_old, keeps_added) = self.place([len_of(&head), len_of(&added)], map, plan);
+        let mut appended = if keeps_added { RecordList::new() } else { mem::take(&mut added) };
+        if !keeps_old {
+            appended.append(&mut head);
+        }
+        if !appended.is_empty() && state.companion.is_none() {
             state.companion = Some(Box::new(self.store.create_companion(region.id, self.space)?));
         }
-        let mut plan = None;
-        let mut link = None;
-        match (&state.companion, map) {
-            (Some(companion), Some(map)) if moves.is_none() => {
-                link = Some(companion.link(map, &records));
-            }
-            (Some(companion), _) if moves.is_some() || !companion.is_empty() => {
-                let mut planned = companion.plan(map);
-                if let Some(cleaning) = moves {
-                    companion.plan_records(&mut planned, &records, cleaning);
-                    records.clear();
-                }
-                link = companion.planned_link(&planned);
-                let mut ops = Batch::new();
-                companion.encode(&planned, region.id, &mut ops);
-                plan = Some(Box::new(CompanionWrite { ops, plan: planned }));
-            }
-            _ => {}
-        }
+        let changes = Changes {
+            map,
+            added_to_head: &added,
+            appended: &appended,
+            step: self.step,
+            replaces: plan.replaces || is_cleaned,
+            has_entries: !plan.indexes.is_empty(),
+        };
+        let planned = state.companion.as_ref().map(|it| it.plan(region.id, &changes));
+        let link = state.companion.as_ref().and_then(|it| it.planned_link(planned.as_ref()?));
         let id = if region.id == region.key { None } else { Some(region.id) };
+        head.append(&mut added);
+        head.sort_unstable_by_key(|record| record.key);
+        self.head.clear();
+        self.head.reserve(SHORT_HEAD_LEN_MAX);
         Header { id, companion: link }.encode(&mut self.head);
         // All heads grow into the same small reserve, so a batch that frees nothing gets one slot, or
         // a little more than the head has.
@@ -260,11 +283,32 @@ impl<'a> Planner<'a> {
             }
             Space::Borrowed => HEAD_LEN_MAX,
         };
-        if self.head.len() + records.iter().map(Record::encoded_len).sum::<usize>() > len_max {
+        if self.head.len() + len_of(&head) > len_max {
             return Err(Error::Full);
         }
-        records.iter().for_each(|record| record.encode(&mut self.head));
-        Ok(plan)
+        head.iter().for_each(|record| record.encode(&mut self.head));
+        Ok(planned)
+    }
+
+    /// Returns whether the head keeps its old records, and whether it takes the changes of other keys.
+    /// They have these lengths.
+    fn place(
+        &self,
+        [old, added]: [usize; 2],
+        map: Option<&Map>,
+        plan: &RegionPlan,
+    ) -> (bool, bool) {
+        let fits = |len| len <= RECORDS_LEN_MAX;
+        let displaces = plan.first_appended.is_some() && fits(added);
+        match self.overflow {
+            Overflow::Head | Overflow::HeadWithoutGrowth => (true, true),
+            _ if map.is_some() && self.step.is_some() => (false, false),
+            Overflow::Companion if map.is_some() && plan.indexes.is_empty() => (fits(old), false),
+            _ if fits(old + added) => (true, true),
+            Overflow::Companion if fits(old) && !displaces => (true, false),
+            Overflow::Companion => (false, fits(added)),
+            Overflow::CompanionWithHead => (false, false),
+        }
     }
 
     /// Saves `self.head` if it differs from `old`, and then returns its place in `self.heads`.
@@ -298,6 +342,7 @@ impl RegionPlan {
         if first == end {
             return Ok(());
         }
+        self.replaces = true;
         if start == end {
             self.ops.reset(first, None);
             self.indexes = first..first;
@@ -348,9 +393,9 @@ impl RegionPlan {
         parts: &mut ShortList<(&'a mut Log, &'a Batch)>,
     ) {
         parts.push((state.log.as_mut().expect("a planned region has a group"), &self.ops));
-        if let Some(write) = &self.companion {
+        if let Some(plan) = &self.companion {
             let companion = state.companion.as_mut().expect("a planned companion exists");
-            parts.push((&mut companion.log, &write.ops));
+            parts.push((&mut companion.log, &plan.ops));
         }
     }
 
@@ -361,8 +406,6 @@ impl RegionPlan {
         state: &mut WriterState,
         (planner, ticket): (&Planner<'_>, Ticket),
     ) {
-        let companion = state.companion.as_mut().zip(self.companion.take());
-        let update = companion.map(|(companion, write)| companion.apply(write.plan));
         let mut view = region.view_mut();
         view.indexes = self.indexes.clone();
         view.entries_len = self.entries_len;
@@ -379,10 +422,13 @@ impl RegionPlan {
                 view.head.shrink_to_fit();
             }
         }
-        let old_map = update.and_then(|update| update.apply(&mut view.map));
-        // Readers need not wait until that is freed.
-        drop(view);
-        drop(old_map);
+        if let Some((companion, plan)) = state.companion.as_mut().zip(self.companion.as_mut()) {
+            let old_map = companion.apply(plan, &mut view.map);
+            // Readers need not wait until that is freed.
+            drop(view);
+            drop(old_map);
+            planner.store.garbage.record(region.id, companion);
+        }
     }
 }
 
@@ -391,10 +437,31 @@ pub(crate) fn ends_with_clean(items: &[&Item]) -> bool {
     items.last().is_some_and(|item| matches!(item.change, Change::Command(Command::Clean)))
 }
 
-/// Collects the last record of each key, sorted by key. `changes` follow the records of `head`.
-fn collect_latest<'a>(changes: &[Record<'a>], head: &'a [u8], latest: &mut RecordList<'a>) {
-    latest.extend(changes.iter().rev().copied());
-    latest.extend(records_of(head));
-    latest.sort_by_key(|record| record.key);
-    latest.dedup_by_key(|record| record.key);
+/// Sorts changes by key, and keeps the last of each.
+fn keep_latest(changes: &mut RecordList<'_>) {
+    if !changes.is_sorted_by(|a, b| a.key < b.key) {
+        changes.reverse();
+        changes.sort_by_key(|record| record.key);
+        changes.dedup_by_key(|record| record.key);
+    }
+}
+
+fn find<'a>(sorted: &[Record<'a>], key: &[u8]) -> Option<Record<'a>> {
+    sorted.binary_search_by(|record| record.key.cmp(key)).ok().map(|at| sorted[at])
+}
+
+/// Returns the records of `head` without those that the sorted `changes` replace. It takes the short
+/// replacements out of `changes` instead.
+fn update_head<'a>(head: &'a [u8], changes: &mut RecordList<'a>) -> RecordList<'a> {
+    let is_short = |record: &Record<'_>| record.encoded_len() <= SHORT_RECORD_LEN_MAX;
+    let updated = |old: Record<'a>| {
+        find(changes, old.key).map_or(Some(old), |new| Some(new).filter(is_short))
+    };
+    let head: RecordList<'a> = records_of(head).filter_map(updated).collect();
+    changes.retain(|record| find(&head, record.key).is_none());
+    head
+}
+
+fn len_of(records: &[Record<'_>]) -> usize {
+    records.iter().map(Record::encoded_len).sum()
 }

@@ -75,7 +75,12 @@ impl Purger {
             Result::Ok(is_too_much.then_some(Excess { used, is_short }))
         };
         let has_refused = self.has_refused.swap(false, Ordering::Relaxed);
-        if log.has_threads() && !has_refused && excess()?.is_none() {
+        let needs_space = has_refused || excess()?.is_some();
+        if needs_space {
+            store.garbage.start_round();
+        }
+        clean::continue_round(store, u64::MAX);
+        if log.has_threads() && !needs_space {
             return Ok(Vec::new());
         }
         reclaim(&mut log)?;

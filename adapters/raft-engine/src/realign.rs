@@ -1,8 +1,7 @@
 //! Makes a region and its companion agree again, once an operator has accepted lost writes.
 //!
 //! A repair returns a region that has lost a batch to its entries and its head of that time. It does
-//! not know where the companion ended then, but the head's digest shows that, unless the values of
-//! several times have the same one.
+//! not know where the companion ended then, but that head does.
 //!
 //! INVARIANT: a region never keeps entries that the lost batch may have replaced beside values that
 //! were written after that batch, because one of those could commit the replacements.
@@ -16,7 +15,7 @@ use crate::plan::replace_head;
 pub(crate) enum Step {
     /// Drops the entries from this index on.
     Truncate(u64, Index),
-    /// Stores another reference to the companion in a region's head.
+    /// Stores another reference to the companion in a region's head, which may have been lost.
     Link(u64, Option<CompanionLink>),
     /// Stores the id of a companion's region again.
     Own(u64, u64),
@@ -24,7 +23,7 @@ pub(crate) enum Step {
 }
 
 /// The first of the entries that a lost batch may have replaced. A repair sets the same mark if only
-/// the slots may be outdated, so these entries can also be sound.
+/// the slots may be outdated, but no value then follows the range in the head.
 pub(crate) fn first_suspect(log: &LogReader) -> Option<Index> {
     log.maybe_lost().filter(|index| *index < log.next_log_index())
 }
@@ -42,7 +41,7 @@ pub(crate) fn apply(groups: &Groups, steps: Vec<Step>) -> hardlog::Result<()> {
             Step::Link(key, companion) => {
                 let mut log = groups.get(key)?;
                 let old = join_head(|slot| log.meta(slot));
-                let (header, records) = Header::split(&old).expect("the open has decoded the head");
+                let (header, records) = Header::split(&old).unwrap_or_default();
                 let mut new = Vec::new();
                 Header { companion, ..header }.encode(&mut new);
                 records.for_each(|record| record.encode(&mut new));

@@ -8,21 +8,26 @@ use std::{
     cmp::Ordering,
     ops::{Bound, Range},
     sync::{
-        Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        TryLockError,
         atomic::{self, AtomicU64},
     },
     thread,
 };
 
 use hardlog::{Log, LogReader};
-use hardlog_adapter_core::key_values::{Header, Record, Records};
+use hardlog_adapter_core::key_values::{Header, Map, Record, Records};
 use smallvec::SmallVec;
 
 use crate::{
     Result,
-    companion::{Companion, Map},
+    companion::Companion,
     pending::{Pending, Syncs},
 };
+
+/// A scan of at most this many puts copies them. A longer one shares the map, so the next write has to
+/// copy that if the scan is still running.
+const COPIED_PUTS_MAX: usize = 64;
 
 /// An encoded head. The usual one is part of its region, which saves each write a cache miss.
 pub(crate) type Head = SmallVec<u8, 64>;
@@ -49,10 +54,10 @@ pub(crate) struct View {
     pub(crate) indexes: Range<u64>,
     /// An estimate of the entries' bytes, or `None` if they were not measured since the open.
     pub(crate) entries_len: Option<u64>,
-    /// The encoded head, whose records override `map`. It is empty if the region is absent.
+    /// The encoded head. It is empty if the region is absent.
     pub(crate) head: Head,
-    /// The key-values in the companion, if it has any.
-    pub(crate) map: Option<Map>,
+    /// The visible puts of the companion, if the head links to one. They have other keys than the head.
+    pub(crate) map: Option<Arc<Map>>,
     pub(crate) pending: Option<Pending>,
 }
 
@@ -96,7 +101,7 @@ impl Region {
 
     /// Whether the region's own group or its companion stores nothing.
     pub(crate) fn has_unused_group(&self, state: &WriterState) -> bool {
-        !self.view().exists() || state.companion.as_ref().is_some_and(|it| it.is_empty())
+        !self.view().exists() || state.companion.as_ref().is_some_and(|it| it.is_unused())
     }
 
     /// Waits until the view shows that a concurrent write has removed some of these entries. The log
@@ -132,16 +137,12 @@ impl Region {
         syncs.wait(pending)
     }
 
-    pub(crate) fn get(&self, key: &[u8], syncs: &Syncs) -> Result<Option<Vec<u8>>> {
+    /// Returns the value of a key, and the batches that it depends on.
+    pub(crate) fn get(&self, key: &[u8]) -> (Option<Vec<u8>>, Option<Pending>) {
         let view = self.view();
-        let pending = view.pending;
-        let newer = records_of(&view.head).find(|record| record.key == key);
-        let newer = newer.map(|record| record.value.map(<[u8]>::to_vec));
-        let older = view.map.as_ref().filter(|_| newer.is_none()).and_then(|map| map.get(key));
-        let older = older.cloned();
-        drop(view);
-        syncs.wait(pending)?;
-        Ok(newer.unwrap_or_else(|| older?.record().value.map(<[u8]>::to_vec)))
+        let in_head = records_of(&view.head).find(|record| record.key == key);
+        let record = in_head.or_else(|| Some(view.map.as_ref()?.get(key)?.record()));
+        (record.and_then(|record| record.value).map(<[u8]>::to_vec), view.pending)
     }
 
     /// Calls `each` for the key-values as of one moment, until it returns false.
@@ -154,21 +155,25 @@ impl Region {
         if scan.start.zip(scan.end).is_some_and(|(start, end)| start >= end) {
             return Ok(());
         }
+        let start = scan.start.map_or(Bound::Unbounded, Bound::Included);
+        let end = scan.end.map_or(Bound::Unbounded, Bound::Excluded);
         let view = self.view();
         let head = view.head.clone();
-        let map = view.map.clone();
+        let map = view.map.as_ref().map(|map| {
+            let puts = map.range::<[u8], _>((start, end));
+            let is_long = puts.clone().nth(COPIED_PUTS_MAX).is_some();
+            if is_long { Arc::clone(map) } else { Arc::new(puts.cloned().collect()) }
+        });
         let pending = view.pending;
         drop(view);
         syncs.wait(pending)?;
-        let start = scan.start.map_or(Bound::Unbounded, Bound::Included);
-        let end = scan.end.map_or(Bound::Unbounded, Bound::Excluded);
         let is_inside = |record: &Record<'_>| {
             scan.start.is_none_or(|start| record.key >= start)
                 && scan.end.is_none_or(|end| record.key < end)
         };
         let newer: Vec<_> = records_of(&head).filter(is_inside).collect();
         let older = map.iter().flat_map(|map| map.range::<[u8], _>((start, end)));
-        let older = older.map(|(_, stored)| stored.record());
+        let older = older.map(|put| put.record());
         if scan.is_reverse {
             merge(newer.into_iter().rev(), older.rev(), Ordering::Greater, each);
         } else {
@@ -185,10 +190,10 @@ impl View {
 
     /// Whether the region exists, but has neither entries nor keys.
     pub(crate) fn is_empty(&self) -> bool {
-        self.indexes.is_empty()
-            && Header::split(&self.head).is_some_and(|(header, mut records)| {
-                header.companion.is_none() && records.next().is_none()
-            })
+        self.exists()
+            && self.indexes.is_empty()
+            && self.map.as_ref().is_none_or(|map| map.is_empty())
+            && records_of(&self.head).all(|record| record.value.is_none())
     }
 }
 
@@ -197,8 +202,7 @@ pub(crate) fn records_of(head: &[u8]) -> Records<'_> {
     Header::split(head).map(|(_, records)| records).unwrap_or_default()
 }
 
-/// Visits the puts of two sequences, in each of which a key compares as `order` to the next. A
-/// record of `newer` overrides one of `older`.
+/// Visits the puts of two sequences, in each of which a key compares as `order` to the next.
 fn merge<'a>(
     newer: impl Iterator<Item = Record<'a>>,
     older: impl Iterator<Item = Record<'a>>,
@@ -213,7 +217,6 @@ fn merge<'a>(
                 return;
             }
         }
-        older.next_if(|other| other.key == record.key);
         if !visit(record) {
             return;
         }

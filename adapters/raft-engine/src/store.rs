@@ -20,7 +20,7 @@ use hardlog::{Batch, GroupWriter, Groups, Log, Syncer, Ticket, internal::prefetc
 use smallvec::SmallVec;
 
 use crate::{
-    Error, Result,
+    Config, Error, RecoveryMode, Result,
     companion::Companion,
     empty::EmptyRegions,
     garbage::GarbageIndex,
@@ -79,7 +79,11 @@ pub(crate) struct Keys {
 }
 
 impl Store {
-    pub(crate) fn new(groups: Groups, table: Table, keys: Keys, shares_markers: bool) -> Self {
+    pub(crate) fn new(groups: Groups, table: Table, keys: Keys, config: &Config) -> Self {
+        let garbage = GarbageIndex::new(config.garbage_len_max());
+        for region in keys.hidden.values().filter_map(|id| table.get(id)) {
+            region.lock().companion.iter_mut().for_each(|it| garbage.record(region.id, it));
+        }
         // This also starts the thread that flushes unsynced writes ahead of the write window.
         let writer = groups.writer();
         Self {
@@ -89,11 +93,11 @@ impl Store {
             writer,
             table: RwLock::new(table),
             unused_count: AtomicUsize::new(keys.spare.len()),
-            garbage: GarbageIndex::new(keys.hidden.values().copied().collect()),
+            garbage,
             keys: Mutex::new(keys),
             needs_space: AtomicBool::new(false),
             has_written: AtomicBool::new(true),
-            shares_markers,
+            shares_markers: config.recovery_mode != RecoveryMode::AbsoluteConsistency,
             empty: EmptyRegions::new(),
         }
     }
@@ -264,9 +268,8 @@ impl Store {
             keys.hidden.remove(&key);
             keys.spare.insert(key);
         };
-        if let Some(companion) = state.companion.take_if(|companion| companion.is_empty()) {
+        if let Some(companion) = state.companion.take_if(|companion| companion.is_unused()) {
             release(companion.key);
-            self.garbage.remove(region.id);
         }
         if region.view().exists() {
             return;

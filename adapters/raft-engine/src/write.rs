@@ -2,10 +2,10 @@
 //!
 //! A batch is tried in these forms, until one fits the log's limit and the disk:
 //!
-//! | Form | Keys that outgrow their head | Space | Batches |
+//! | Form | Keys that do not stay in their head | Space | Batches |
 //! |---|---|---|---|
-//! | Usual | Go to the companion, which is cleaned | Free | All |
-//! | Lean | Go to the companion, which is only trimmed | Borrowed, if the batch frees some | All |
+//! | Usual | Go to the companion | Free | All |
+//! | Lean | Go there with all of the head | Borrowed, if the batch frees some | All |
 //! | Long head | Stay in it | The reserve for slots | Those without entries. Only one with a put may lengthen a head |
 //!
 //! INVARIANT (lock order): regions in ascending order of their ids, then the store's `keys`, then
@@ -27,18 +27,14 @@ use smallvec::SmallVec;
 use crate::{
     Command, Error, LogBatch, Result,
     batch::{Change, Item},
-    companion::Cleaning,
+    companion::CleaningStep,
     perf,
     plan::{Form, Overflow, Payloads, Planner, RegionPlan, ends_with_clean},
     region::{Region, WriterState},
     store::{ShortList, Space, Store},
 };
 
-const USUAL: Form = Form {
-    overflow: Overflow::Companion(Cleaning::Proportional),
-    space: Space::FreeNow,
-    is_synced: false,
-};
+const USUAL: Form = Form { overflow: Overflow::Companion, space: Space::FreeNow, is_synced: false };
 
 /// A locked region and its changes.
 struct Part<'a> {
@@ -117,7 +113,7 @@ fn write_parts(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>)
     let may_be_unused = |part: &&Part<'_>| {
         written.is_err()
             || ends_with_clean(part.items)
-            || part.state.companion.as_ref().is_some_and(|companion| companion.is_empty())
+            || part.state.companion.as_ref().is_some_and(|companion| companion.is_unused())
     };
     let is_unused = |part: &&Part<'_>| part.region.has_unused_group(&part.state);
     store.count_unused(parts.iter().filter(may_be_unused).filter(is_unused).count());
@@ -167,8 +163,7 @@ fn write_other_form(
     let Planner { payloads, is_synced, .. } = *usual;
     let items = parts.iter().flat_map(|part| part.items).copied();
     let space = space_for(items.clone());
-    let mut forms =
-        vec![Form { overflow: Overflow::Companion(Cleaning::TrimOnly), space, is_synced }];
+    let mut forms = vec![Form { overflow: Overflow::CompanionWithHead, space, is_synced }];
     if failure.error.is_disk_full() {
         store.record_full_disk();
         if !items.clone().any(is_append) {
@@ -231,9 +226,6 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
         if planner.is_synced {
             part.region.announce_append(u64::MAX);
         }
-        if let Some(companion) = &mut part.state.companion {
-            store.garbage.record_change(part.region.id, companion);
-        }
     }
     perf::record(|totals| {
         totals.log_populating_duration += planned - planner.started;
@@ -243,7 +235,7 @@ fn attempt(store: &Store, parts: &mut [Part<'_>], planner: &mut Planner<'_>) -> 
     Ok(ticket)
 }
 
-/// Writes one step of cleaning a region's companion towards the entry `last`.
+/// Writes one step of cleaning a region's companion.
 ///
 /// # Errors
 /// Those of a write.
@@ -251,16 +243,14 @@ pub(crate) fn clean_step<'a>(
     store: &Store,
     region: &'a Arc<Region>,
     state: MutexGuard<'a, WriterState>,
-    last: u64,
+    step: &CleaningStep,
 ) -> Result<()> {
     let payloads = Payloads { bytes: &Bytes::new(), ends: &[], values: &[] };
-    let form = Form {
-        overflow: Overflow::Companion(Cleaning::Through(last)),
-        space: Space::Borrowed,
-        ..USUAL
-    };
-    let part = Part { region, state, items: &[] };
-    let written = attempt(store, &mut [part], &mut Planner::new(store, payloads, form));
+    let mut planner = Planner::new(store, payloads, Form { space: Space::Borrowed, ..USUAL });
+    planner.step = Some(step);
+    let mut parts = [Part { region, state, items: &[] }];
+    let written = attempt(store, &mut parts, &mut planner);
+    store.count_unused(region.has_unused_group(&parts[0].state).into());
     written.map(drop).map_err(|failure| failure.error)
 }
 

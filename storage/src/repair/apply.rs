@@ -377,6 +377,12 @@ impl Rebuild<'_> {
         let state = &mut log.state;
         state.next = log.write_from;
         for (source, entries) in log.sources.iter().zip(wanted) {
+            for index in (state.next..source.first).take_while(|_| log.emptied_count > 0) {
+                let entry = Entry::new(index, 0, Vec::new());
+                let Stored { envelope, checksum } = store.codec.encode_entry(log_id, &entry)?;
+                let entry = Entry { payload: envelope, ..entry };
+                writer.append(log.new_number, StoredEntry { entry, checksum })?;
+            }
             let mut decoder = entries.source.store.codec.decoder();
             let mut append = |mut stored: StoredEntry| {
                 if source.theirs {

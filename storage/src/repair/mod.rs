@@ -29,7 +29,8 @@
 //! INVARIANT: an entry that is corrupt, or that a lost batch may have replaced, is never treated as
 //! intact. It is either fetched from a replica or dropped and reported. The exceptions keep an
 //! earlier state of the log and report `maybe_lost`: a group whose vote is lost too, and a log
-//! that is repaired without a replica ([`Step::Rewind`]).
+//! that is repaired without a replica ([`Step::Rewind`]). A companion of hardlog-raft-engine keeps
+//! its intact entries, and the plan reports the others, which get empty payloads.
 //!
 //! INVARIANT: a readable entry is dropped only if the caller accepts the exact range, or if it is
 //! uncommitted and the plan names it as replaced by the replica's. A group that is not selected may

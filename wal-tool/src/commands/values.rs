@@ -11,9 +11,7 @@ use hardlog::{
     inspect::{Condition, GroupSummary, LiveEntries, LiveItem, Outcome},
     internal::LogItem,
 };
-use hardlog_adapter_core::key_values::{
-    Header, OWNER_SLOT, Record, UnreadableEntries, digest, join_head,
-};
+use hardlog_adapter_core::key_values::{Header, OWNER_SLOT, Replay, join_head};
 use serde::Serialize;
 use serde_json::json;
 
@@ -98,12 +96,18 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let mut logs = all.as_ref().map(|all| in_order(all, &companions));
     for (id, group) in regions {
         let mut values = None;
-        if let Some(logs) = &mut logs
-            && companion_of(group).is_some()
-        {
-            let mut companion = Companion::default();
-            if logs.next_log(&mut |item| companion.replay(item)).is_ok() {
-                values = combine(&head_of(group), Some(companion));
+        if let Some((logs, companion)) = logs.as_mut().zip(companion_of(group)) {
+            let mut replay = start_replay(group, companion);
+            let each = &mut |item: LogItem<'_>| {
+                match (&mut replay, item) {
+                    (Some(replay), LogItem::Entry(id, payload)) => replay.push(id.index, payload),
+                    (Some(replay), LogItem::Missing(_, last)) => replay.skip(last, None),
+                    (None, _) => {}
+                }
+                ControlFlow::Continue(())
+            };
+            if logs.next_log(each).is_ok() {
+                values = combine(group, replay.as_ref());
             }
         }
         if is_damaged(group) || companion_of(group).is_some_and(is_damaged) {
@@ -145,66 +149,42 @@ fn companion_key(group: &GroupSummary) -> Option<u64> {
 
 /// Returns a region's key-values, or `None` if damage hides any of them.
 fn read(fs: &dyn Fs, group: &GroupSummary, keys: &[MasterKey]) -> Result<Option<Map>, Error> {
-    let Some(key) = companion_key(group) else { return Ok(combine(&head_of(group), None)) };
+    let Some(key) = companion_key(group) else { return Ok(combine(group, None)) };
     let view = match LiveEntries::with_keys(fs, Some(key), keys) {
         Err(Error::Group { .. }) => return Ok(None),
         view => view?,
     };
-    let mut companion = Companion::default();
-    view.entries(fs, 0..=u64::MAX, &mut |item| match item {
-        LiveItem::Entry(it) if it.sound => companion.replay(LogItem::Entry(it.id, it.payload)),
-        LiveItem::Entry(it) => {
-            companion.unreadable.push(it.id.index, it.plaintext_crc());
-            ControlFlow::Continue(())
-        }
-        LiveItem::Missing((first, last), _) => companion.replay(LogItem::Missing(first, last)),
-        _ => ControlFlow::Continue(()),
-    })?;
     // On a running node, only the head of the same moment matches the companion.
-    let same = view.report().added().find(|other| other.key == group.key);
-    Ok(combine(&same.map(head_of).unwrap_or_default(), Some(companion)))
+    let find = |key| view.report().added().find(|other| other.key == key);
+    let Some((group, companion)) = find(group.key).zip(find(Some(key))) else { return Ok(None) };
+    let Some(mut replay) = start_replay(group, companion) else { return Ok(combine(group, None)) };
+    view.entries(fs, 0..=u64::MAX, &mut |item| {
+        match item {
+            LiveItem::Entry(it) if it.sound => replay.push(it.id.index, it.payload),
+            LiveItem::Entry(it) => replay.skip(it.id.index, it.plaintext_crc()),
+            LiveItem::Missing((_, last), _) => replay.skip(last, None),
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(combine(group, Some(&replay)))
+}
+
+/// Returns `None` unless the head of `group` links to `companion`.
+fn start_replay(group: &GroupSummary, companion: &GroupSummary) -> Option<Replay> {
+    let head = head_of(group);
+    let (header, records) = Header::decode(&head)?;
+    let link = header.companion.filter(|link| Some(link.key) == companion.key)?;
+    Some(Replay::new(link, records, companion.log.window?.0))
 }
 
 /// Adds the records of a head to its companion's values, or returns `None` if the two do not match.
-fn combine(head: &[u8], companion: Option<Companion>) -> Option<Map> {
-    let (header, records) = Header::decode(head)?;
-    let has_companion = companion.is_some();
-    let mut companion = companion.unwrap_or_default();
-    for record in records.clone() {
-        companion.puts.remove(record.key);
-    }
-    let visible = || companion.puts.values().map(|(index, put)| (*index, &put[..]));
-    let sum = visible().map(|(_, put)| digest(put)).fold(0, u64::wrapping_add);
-    let is_current = match header.companion {
-        Some(link) => has_companion && companion.unreadable.is_current(link, sum, visible()),
-        None => !has_companion,
-    };
-    let all = visible().filter_map(|(_, put)| Record::decode(put)).chain(records);
+fn combine(group: &GroupSummary, replay: Option<&Replay>) -> Option<Map> {
+    let head = head_of(group);
+    let (header, records) = Header::decode(&head)?;
+    let is_current = replay.map_or(header.companion.is_none(), Replay::is_current);
+    let all = replay.iter().flat_map(|it| &it.map).map(|put| put.record()).chain(records);
     is_current.then(|| all.filter_map(|it| Some((it.key.to_vec(), it.value?.to_vec()))).collect())
-}
-
-/// The replay of a companion.
-#[derive(Default)]
-struct Companion {
-    /// The index and the record of each key's last readable put.
-    puts: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
-    unreadable: UnreadableEntries,
-}
-
-impl Companion {
-    fn replay(&mut self, item: LogItem<'_>) -> ControlFlow<()> {
-        match item {
-            LogItem::Entry(id, payload) => match Record::decode(payload) {
-                Some(Record { key, value: Some(_) }) => {
-                    self.puts.insert(key.to_vec(), (id.index, payload.to_vec()));
-                }
-                Some(Record { key, value: None }) => _ = self.puts.remove(key),
-                None => self.unreadable.push(id.index, None),
-            },
-            LogItem::Missing(_, last) => self.unreadable.push(last, None),
-        }
-        ControlFlow::Continue(())
-    }
 }
 
 impl Listing {

@@ -250,8 +250,8 @@ fn step_for_damage(
     (purpose, next::with_key("repair", dir, GroupSelector { key }))
 }
 
-/// Returns whether `group` holds the key-values of a region of hardlog-raft-engine, and opens. A cut
-/// would drop all values after a damaged one, whereas the adapter skips only that.
+/// Returns whether `group` holds the key-values of a region of hardlog-raft-engine, and opens. A
+/// repair would record a loss, whereas the adapter can tell if the damaged values are obsolete.
 pub(crate) fn is_open_companion(group: &GroupSummary) -> bool {
     group.condition != Condition::Corrupt
         && group.log.slot(OWNER_SLOT).is_some_and(|owner| !owner.is_empty())

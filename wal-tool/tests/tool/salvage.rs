@@ -239,6 +239,28 @@ fn no_advice_cuts_the_key_values_of_a_region() {
     }
 }
 
+#[test]
+fn a_repair_keeps_the_key_values_after_a_lost_batch() {
+    let home = set_up(&[]);
+    let (home, dir) = (home.path(), home.path().join("n1"));
+    let mut config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
+    config.batch_compression_threshold = ReadableSize(0);
+    let engine = Engine::open(config.clone()).expect("open the engine");
+    for key in 0..100 {
+        let mut batch = LogBatch::default();
+        batch.put(7, vec![key], payload(key.into()).into()).expect("add the put");
+        engine.write(&mut batch, true).expect("write the batch");
+    }
+    drop(engine);
+    damage(&dir, &payload(50), Fault::ZeroedPage);
+    let engine = follow_advice(home, &config);
+    // A page holds fewer than ten batches.
+    for key in (0..40).chain(60..100) {
+        assert_eq!(engine.get(7, &[key]), Some(payload(key.into()).into()));
+    }
+    assert_eq!(engine.get(7, &[50]), None);
+}
+
 /// Follows the advice for the only copy `n1` of hardlog-raft-engine, but discards no region.
 fn follow_advice(home: &Path, config: &Config) -> Engine {
     for _ in 0..4 {

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::{code, drills, keys, text, tool};
 
-/// Region 1 fits its slot. Region 2 has a companion, and later changes in its slot.
+/// Region 1 fits its slot. Region 2 also has a companion.
 pub(crate) fn write(dir: &Path) -> Engine {
     let mut config = Config { dir: dir.to_string_lossy().into_owned(), ..Config::default() };
     // Some tests look for a value in the files.
@@ -80,12 +80,19 @@ fn damage_to_a_value_that_the_slot_overrides_hides_nothing() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let dir = home.path().join("n1");
     drop(write(&dir));
-    // The companion's record of `a`.
-    corrupt(&dir, b"\x01a\x04old");
+    // Only a region with entries adds keys to its slot once it has a companion.
+    let (groups, _) = hardlog::Groups::open(&dir, hardlog::Options::new()).expect("open the log");
+    groups.get(2).expect("get the group").append_commands(0, ["entry"]).expect("append");
+    groups.close().expect("close the log");
+    let config = Config { dir: dir.display().to_string(), ..Config::default() };
+    let mut batch = LogBatch::default();
+    batch.put(2, "large".into(), "newer".into()).expect("add the put");
+    Engine::open(config).expect("open the engine").write(&mut batch, true).expect("write");
+    corrupt(&dir, b"01234567890123456789");
     let output = tool(home.path(), "values n1");
     let listed = text(&output.stdout);
     assert_eq!(code(&output), 3, "{listed}");
-    assert!(listed.contains("region 2: 2 keys") && listed.contains("new"), "{listed}");
+    assert!(listed.contains("region 2: 2 keys") && listed.contains("newer"), "{listed}");
 }
 
 #[test]
@@ -186,7 +193,6 @@ fn an_older_value_with_the_same_crc_does_not_pass_for_a_damaged_one() {
         let home = tempfile::tempdir().expect("create a temporary directory");
         let dir = home.path().join("n1");
         let engine = write(&dir);
-        // The first value is large enough to keep the others from being cleaned.
         for (key, value) in [("cold", &vec![1; 5000]), ("k", &values[0]), ("k", &values[1])] {
             let mut batch = LogBatch::default();
             batch.put(3, key.into(), value.clone()).expect("add the put");
@@ -196,7 +202,7 @@ fn an_older_value_with_the_same_crc_does_not_pass_for_a_damaged_one() {
         corrupt(&dir, damaged);
         let expected = (!is_current).then(|| values[1].clone());
         assert_eq!(value_of_k(home.path()), expected);
-        // This repair drops the damaged put, and all later ones.
+        // This repair drops the damaged put.
         let found = hardlog::inspect::LiveEntries::new(&hardlog::fs::DiskFs::new(&dir));
         for group in found.expect("read the log").report().added() {
             drills::apply(home.path(), &format!("repair n1 --group {}", group.key.expect("a key")));

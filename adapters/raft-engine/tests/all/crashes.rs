@@ -118,6 +118,22 @@ fn a_map_that_moves_to_a_companion_and_back_is_atomic_with_its_entries() {
 }
 
 #[test]
+fn no_crash_during_the_cleaning_of_a_companion_changes_a_value() {
+    for has_entries in [false, true] {
+        let mut history = History::new(1);
+        let entries = has_entries.then(|| (1, append(1..2, 10)));
+        let puts = ["a", "b", "c"].map(|key| (1, put(key, 1, 140_000)));
+        history.write(&entries.into_iter().chain(puts).collect::<Vec<_>>(), true);
+        // This starts a pass of two steps.
+        history.write(&[(1, put("d", 1, 500_000))], false);
+        history.write(&[(1, Op::Delete("d".into())), (1, put("vote", 1, 20))], false);
+        history.purge();
+        assert!(companions(&history.fs)[0].1 < 450_000);
+        history.check(budget(0, 2), &mut Rng::new(1));
+    }
+}
+
+#[test]
 fn random_histories_recover_a_state_between_the_last_sync_and_the_last_write() {
     let first = setting("HARDLOG_SEED", 0);
     for seed in first..first + setting("HARDLOG_ROUNDS", budget(1, 4)) {

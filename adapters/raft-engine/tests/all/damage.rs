@@ -231,10 +231,6 @@ fn an_accepted_loss_of_a_current_value_costs_only_that_change() {
             expected.write(&engine, &[(1, op)]);
         }
         model::write(&engine, &[(1, put("a", 202, 12_000))], true).unwrap();
-        if !has_other {
-            // That write has trimmed the older value.
-            expected.0.clear();
-        }
         for index in 1..30 {
             expected.write(&engine, &[(1, append(index..index + 1, 4000)), (1, put("vote", 1, 9))]);
         }
@@ -324,11 +320,16 @@ fn truncate(fs: &SimFs, key: u64, last: u64) {
 #[test]
 fn a_truncated_companion_or_region_needs_consent() {
     let accepted = Resolution { accepts_loss: true, ..Resolution::default() };
-    let (fs, _) = two_versions();
-    truncate(&fs, companions(&fs)[0].0, 2);
-    assert!(open(&fs).unwrap_err().to_string().contains("keys may be missing"));
-    drop(open_with(&fs, model::options(), &accepted).unwrap());
-    assert_eq!(open(&fs).unwrap().get(1, b"a"), Some(vec![201; 400]));
+    // Only the head of a region with entries says where its companion ends.
+    for (ops, why) in [(vec![], "lost synced writes"), (vec![(1, append(1..2, 9))], "keys may be")]
+    {
+        let (fs, mut expected) = two_versions();
+        expected.write(&open(&fs).unwrap(), &ops);
+        truncate(&fs, companions(&fs)[0].0, 2);
+        assert!(open(&fs).unwrap_err().to_string().contains(why));
+        drop(open_with(&fs, model::options(), &accepted).unwrap());
+        assert_eq!(open(&fs).unwrap().get(1, b"a"), Some(vec![201; 400]));
+    }
     let (fs, _) = two_versions();
     truncate(&fs, 2, 20);
     assert!(open(&fs).unwrap_err().to_string().contains("--accept-loss"));

@@ -17,6 +17,7 @@ mod many_regions;
 #[path = "../../../core/tests/tools/matrix.rs"]
 mod matrix;
 mod model;
+mod only_copy;
 mod single_faults;
 mod space;
 mod stored;

@@ -113,11 +113,25 @@ fn entries(leader: &str, from: Index) -> Vec<model::Entry> {
 /// Repairs a region that has lost a batch which replaces its entries. That batch also has `lost`,
 /// and each of `later` is a further one. Returns the region as it was before the lost batch.
 fn repaired(earlier: Writes, lost: Writes, later: Writes) -> (SimFs, model::Model) {
-    let (disk, engine) = model::create(1);
+    repaired_from(10, earlier, lost, later)
+}
+
+/// Like [`repaired`], for a lost batch whose entries start at `from`.
+fn repaired_from(
+    from: Index,
+    earlier: Writes,
+    lost: Writes,
+    later: Writes,
+) -> (SimFs, model::Model) {
+    let disk = SimFs::new(1);
+    // All batches fit in one segment.
+    let options = model::options().segment_size(2 << 20).create_if_missing(true);
+    let engine = open_with(&disk, options, &Resolution::default()).unwrap();
     write(&engine, [Op::Append(entries("old leader", 1)), put("state", 5, 9)]);
     earlier.into_iter().for_each(|op| _ = model::write(&engine, &[op], true).unwrap());
     let before = model::Model::read(&engine);
-    let replacing = [vec![(REGION, Op::Append(entries("new leader", 10)))], lost].concat();
+    let appended = (from..=from.max(20)).map(|index| (index, "new leader".into()));
+    let replacing = [vec![(REGION, Op::Append(appended.collect()))], lost].concat();
     model::write(&engine, &replacing, true).unwrap();
     write(&engine, [put("state", 20, 9)]);
     later.into_iter().for_each(|op| _ = model::write(&engine, &[op], true).unwrap());
@@ -167,12 +181,19 @@ fn long(key: &str, version: u8) -> (u64, Op) {
 #[test]
 fn a_region_returns_to_its_entries_and_keys_before_a_lost_batch() {
     let some = || vec![long("a", 1), long("b", 1)];
+    let overwrites = || (3..7).map(|version| long("a", version)).collect::<Writes>();
+    // All such records have the same CRC.
+    let sealed = |id| (REGION, Op::Put("a".into(), Payloads::colliding(1).distinct(id, 1500)));
     for (earlier, lost, later) in [
         (some(), vec![], vec![]),
         (some(), vec![], vec![long("b", 2), long("c", 2)]),
         (some(), vec![long("b", 2)], vec![long("c", 2)]),
         (vec![], vec![], some()),
         (vec![], some(), vec![]),
+        (some(), vec![], overwrites()),
+        (vec![long("a", 1)], vec![long("a", 2)], overwrites()),
+        (vec![long("a", 1)], vec![], vec![(REGION, Op::Delete("a".into())), long("b", 2)]),
+        (vec![long("b", 1), sealed(1)], vec![], vec![sealed(6)]),
     ] {
         let what = format!("{} {} {}", earlier.len(), lost.len(), later.len());
         let (disk, before) = repaired(earlier, lost, later);
@@ -183,28 +204,45 @@ fn a_region_returns_to_its_entries_and_keys_before_a_lost_batch() {
 
 /// One of the later values could commit the replacements.
 #[test]
-fn a_region_whose_values_cannot_return_keeps_no_entry_that_may_have_been_replaced() {
-    let overwrites = || (3..7).map(|version| long("a", version)).collect::<Writes>();
-    // All such records have the same digest.
-    let sealed = |id| (REGION, Op::Put("a".into(), Payloads::colliding(1).distinct(id, 1500)));
-    for (earlier, lost, later) in [
-        (vec![long("a", 1), long("b", 1)], vec![], overwrites()),
-        (vec![long("a", 1)], vec![long("a", 2)], overwrites()),
-        (vec![long("b", 1), sealed(1)], vec![], vec![sealed(6)]),
-    ] {
-        let Some((_, Op::Put(key, newest))) = later.last().cloned() else { unreachable!() };
-        let (disk, _) = repaired(earlier, lost, later);
-        assert!(refusal(&disk).contains("may have replaced its entries from 1 on"));
+fn a_region_whose_values_cannot_return_keeps_its_entries_unless_they_were_replaced() {
+    // These have the same CRC, and make enough garbage for a trim.
+    let value = |id| Payloads::colliding(1).distinct(id, 100_000);
+    let sealed = |id| (REGION, Op::Put("a".into(), value(id)));
+    for (from, why, kept) in
+        [(10, "may have replaced its entries from 1 on", 0), (21, "not all of its values", 20)]
+    {
+        let (disk, _) = repaired_from(
+            from,
+            vec![long("b", 1), sealed(1)],
+            vec![],
+            (2..7).map(sealed).collect(),
+        );
+        assert!(refusal(&disk).contains(why), "{}", refusal(&disk));
         let region = accept(&disk).0.remove(&REGION).unwrap();
-        assert!(region.entries.is_empty() && region.values[&key] == newest);
+        assert!(region.entries == entries("old leader", 1)[..kept]);
+        assert!(region.values[&b"a"[..]] == value(6) && region.values[&b"b"[..]] == [1; 1500]);
     }
 }
 
 #[test]
+fn a_repair_keeps_the_values_after_a_lost_batch_of_a_region_without_entries() {
+    let (disk, engine) = model::create(1);
+    let mut expected = model::Model::default();
+    expected.write(&engine, &[long("a", 1), long("b", 1)]);
+    write(&engine, [put("a", 201, 1500)]);
+    expected.write(&engine, &[long("b", 2), long("c", 2)]);
+    Client::close(engine);
+    zero_and_repair(&disk, &[201; 1500], 40, 0);
+    assert!(refusal(&disk).contains("cannot be read in 1 of its records"));
+    assert!(accept(&disk) == expected);
+}
+
+#[test]
 fn a_region_whose_companion_is_gone_is_kept() {
-    let later = vec![(REGION, Op::Delete("a".into())), (REGION, put("b", 2, 250))];
+    let later = vec![(REGION, Op::Delete("a".into())), (REGION, put("b", 2, 200))];
     let other = (OTHER_REGION, put("a", 9, 1500));
-    let (disk, _) = repaired(vec![long("a", 1)], vec![], [later, vec![other]].concat());
+    let earlier = vec![(REGION, put("a", 1, 300_000))];
+    let (disk, _) = repaired(earlier, vec![], [later, vec![other]].concat());
     assert!(refusal(&disk).contains("--accept-loss`"));
     let found = accept(&disk);
     assert_eq!(found.0[&OTHER_REGION].values[&b"a"[..]][0], 9);
@@ -219,6 +257,18 @@ fn a_region_is_kept_if_its_companion_has_lost_the_name_of_its_owner() {
     Client::close(engine);
     zero_and_repair(&disk, &[201; 400], 20, 100);
     assert_eq!(accept(&disk).0[&REGION].entries, entries("leader", 1));
+}
+
+#[test]
+fn a_region_that_has_lost_its_first_write_keeps_its_later_entries() {
+    let (disk, engine) = model::create(1);
+    write(&engine, [Op::Append(entries("first leader", 20))]);
+    write(&engine, [append(21..23, 10), Op::Compact(21)]);
+    let expected = model::Model::read(&engine);
+    Client::close(engine);
+    zero_and_repair(&disk, b"first leader", 60, 0);
+    assert!(refusal(&disk).contains("region 7 is damaged: it has lost synced writes;"));
+    assert!(accept(&disk) == expected);
 }
 
 #[test]

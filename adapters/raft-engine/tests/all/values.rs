@@ -85,14 +85,58 @@ fn a_large_map_stays_within_a_multiple_of_its_size() {
 fn deleting_a_large_value_frees_it_and_small_hot_keys_write_no_entries() {
     let (fs, engine) = create(1);
     let mut expected = Model::default();
-    expected.write(&engine, &[(1, put("cold", 1, 500)), (1, put("large", 1, 100_000))]);
-    expected.write(&engine, &[(1, Op::Delete("large".into()))]);
+    expected.write(&engine, &[(1, put("cold", 1, 500)), (1, put("large", 1, 300_000))]);
+    expected.write(&engine, &[(1, append(1..2, 10)), (1, Op::Delete("large".into()))]);
     let before = companions(&fs);
     assert!(before[0].1 < 1000, "{before:?}");
     for version in 0..100 {
         expected.write(&engine, &[(1, put("vote", version, 30)), (1, put("commit", version, 30))]);
     }
     assert_eq!(companions(&fs), before);
+}
+
+#[test]
+fn each_put_is_written_once_and_kept_until_space_is_needed() {
+    for has_entries in [false, true] {
+        let (fs, engine) = create(1);
+        let mut expected = Model::default();
+        expected.write(&engine, &[(1, put("vote", 1, 20))]);
+        if has_entries {
+            expected.write(&engine, &[(1, append(1..2, 9))]);
+        }
+        // Each record has 1,004 bytes, and its batch's trailer 9.
+        for count in 1..=200 {
+            expected.write(&engine, &[(1, put(["a", "b"][count % 2], 1, 1000))]);
+            assert_eq!(companions(&fs)[0].1, 1013 * count as u64);
+        }
+        (0..100).for_each(|_| expected.write(&engine, &[(1, put("a", 2, 1000))]));
+        assert!(companions(&fs)[0].1 < 60_000);
+        assert!(Model::read(&open(&fs.kill_image()).unwrap()) == expected);
+    }
+}
+
+#[test]
+fn a_pass_over_a_large_map_continues_between_writes_and_restarts() {
+    let (mut fs, mut engine) = create(1);
+    let mut expected = Model::default();
+    let mut rng = Rng::new(1);
+    let mut longest = 0;
+    for step in 0..1200_u16 {
+        let key = rng.below(200).to_string();
+        let op = if step % 9 == 0 {
+            Op::Delete(key.into())
+        } else {
+            put(&key, step.to_le_bytes()[0], 4000)
+        };
+        expected.write(&engine, &[(1, op)]);
+        if step % 100 == 99 {
+            fs = fs.kill_image();
+            engine = open(&fs).unwrap();
+            assert!(Model::read(&engine) == expected, "step {step}");
+            longest = companions(&fs)[0].1.max(longest);
+        }
+    }
+    assert!((1..3 * 200 * 4000).contains(&longest), "{longest}");
 }
 
 #[test]
@@ -128,15 +172,19 @@ fn cleaned_regions_do_not_accumulate_without_purges() {
 
 #[test]
 fn a_scan_sees_one_moment_and_may_write_to_its_region() {
-    let (_, engine) = create(1);
-    model::write(&engine, &["a", "b", "c"].map(|key| (1, put(key, 1, 200))), false).unwrap();
-    let mut seen = Vec::new();
-    let rewrite = |_: &[u8], value: &[u8]| {
-        seen.push(value[0]);
-        model::write(&engine, &[(1, Op::Clean), (1, put("c", 2, 400))], false).is_ok()
-    };
-    engine.scan_raw_messages(1, None, None, false, rewrite).unwrap();
-    assert_eq!(seen, [1; 3]);
+    // A short scan copies its puts, and a long one shares the map.
+    for (count, op) in [3, 100].into_iter().flat_map(|it| [(it, Op::Clean), (it, put("1", 2, 9))]) {
+        let (_, engine) = create(1);
+        let puts: Vec<_> = (0..count).map(|key| (1, put(&key.to_string(), 1, 200))).collect();
+        model::write(&engine, &puts, false).unwrap();
+        let mut seen = Vec::new();
+        let rewrite = |_: &[u8], value: &[u8]| {
+            seen.push(value[0]);
+            model::write(&engine, &[(1, op.clone()), (1, put("2", 2, 400))], false).is_ok()
+        };
+        engine.scan_raw_messages(1, None, None, false, rewrite).unwrap();
+        assert_eq!(seen, vec![1; count]);
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Plans the new contents of one group's log: the entries to keep and to fetch, the state, and the
 //! snapshot. The rules are the same for a single log and for each group of a multi-group store.
 
+mod companion;
 mod estimate;
 mod fallback;
 mod rewind;
@@ -53,6 +54,8 @@ pub(crate) struct LogPlan {
     pub(crate) write_from: Index,
     /// The entries to write, in order.
     pub(crate) sources: Vec<Source>,
+    /// The entries before and between the sources that get an empty payload; see `companion`.
+    pub(crate) emptied_count: u64,
     /// The snapshot files that the log keeps.
     pub(crate) usable_snapshots: Vec<SnapshotReport>,
     /// The snapshot files that are corrupt or cover dropped entries.
@@ -163,6 +166,9 @@ impl LogPlanner<'_> {
     /// # Errors
     /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
     pub(super) fn plan_selected(&self) -> Result<LogPlan, RepairError> {
+        if let Some(plan) = self.plan_companion()? {
+            return Ok(plan);
+        }
         let mut plan = match self.plan_requested() {
             Ok(own) => self.improve(Scope::Selected, own)?,
             refused => self.resolve(Scope::Selected, refused)?,

@@ -9,7 +9,7 @@ use crate::{
     },
     entry::Entry,
     error::Result,
-    repair::build::BATCH_BYTES,
+    repair::build::{BATCH_BYTES, SEGMENT_MAX},
 };
 
 /// The estimated length of an entry in a segment, apart from its payload.
@@ -34,6 +34,8 @@ impl LogPlanner<'_> {
         let mut wanted = Vec::new();
         let mut pending = Vec::new();
         for (log, (planner, plan)) in logs.iter().enumerate() {
+            let emptied_len = plan.emptied_count.saturating_mul(planner.entry_overhead());
+            lens[log] += emptied_len.min(SEGMENT_MAX);
             for source in &plan.sources {
                 if planner.ours.store.newest().header.confines_damage() {
                     // Only the newest segment is replaced, so its length does not bound the entries'.
