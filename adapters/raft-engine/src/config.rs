@@ -117,7 +117,6 @@ impl Config {
             .long_blocks(true)
             .batch_max(BATCH_LEN_MAX as u64)
             .unsynced_max(UNSYNCED_LEN_MAX)
-            .recent_max(CACHE_LEN)
             // DURABILITY: applications rely on unsynced writes to survive a crash of the process.
             .write_through(true);
         if self.enable_log_recycle { options } else { options.reuse_files(0) }
@@ -147,9 +146,6 @@ impl Config {
 /// Unsynced batches also hold what undoes each put. They would reach the default limit before the
 /// log has synced them in the background.
 const UNSYNCED_LEN_MAX: u64 = 64 << 20;
-/// raft-engine has no cache of entries, so its applications have their own. With a small one, a
-/// background sync frees the old batches, and not the writers under their lock.
-const CACHE_LEN: u64 = 2 << 20;
 /// The log's reserve, its spare files and its newest segment take about five segments. They count
 /// towards the purge threshold, and must leave room for the entries.
 const SEGMENTS_PER_THRESHOLD_MIN: u64 = 8;
