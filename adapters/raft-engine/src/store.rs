@@ -84,7 +84,6 @@ impl Store {
         for region in keys.hidden.values().filter_map(|id| table.get(id)) {
             region.lock().companion.iter_mut().for_each(|it| garbage.record(region.id, it));
         }
-        // This also starts the thread that flushes unsynced writes ahead of the write window.
         let writer = groups.writer();
         Self {
             groups,

@@ -28,7 +28,7 @@ const REFERENCES: [&str; 2] = ["a growing file", "files of 64 MiB with a sync fo
 /// The default segment size.
 const SEGMENT: usize = 64 << 20;
 /// The unsynced bytes at which a log with default options starts a sync: half of
-/// `Options::recent_max`, which is a lower limit than `Options::write_window`.
+/// `Options::unsynced_max`, which is a lower limit than `Options::write_window`.
 pub const SYNC_INTERVAL: usize = 8 << 20;
 
 /// Runs the rounds for the [`REFERENCES`] and hardlog. Each trial includes its final sync.

@@ -15,6 +15,8 @@ use crate::{
 
 /// The `Ordered` slot in which the raft-rs adapter stores the membership.
 const CONF_STATE_SLOT: u64 = 1;
+/// The slot in which a group of key-values of hardlog-raft-engine names its region.
+pub(crate) const COMPANION_OWNER_SLOT: u64 = u64::from_le_bytes(*b"\0regions") - 1;
 
 /// Whether a log is that of a node of hardlog-raft. `ordered` returns the plaintext of the slot with
 /// a key, if it has that class.

@@ -7,19 +7,17 @@
 use super::{LogPlan, LogPlanner};
 use crate::{
     batch::state::LogState,
+    clients::COMPANION_OWNER_SLOT,
     hard_state::data_loss::DataLoss,
     repair::{Loss, RepairError, replica::Source},
 };
-
-/// The slot in which a companion names its region.
-const OWNER_SLOT: u64 = u64::from_le_bytes(*b"\0regions") - 1;
 
 impl LogPlanner<'_> {
     /// Returns `None` unless the log is a companion that would otherwise be cut.
     pub(super) fn plan_companion(&self) -> Result<Option<LogPlan>, RepairError> {
         let log = self.ours.log;
         let old = &log.ledger.state;
-        let is_companion = log.key.is_some() && old.slots.get(&OWNER_SLOT).is_some();
+        let is_companion = log.key.is_some() && old.slots.get(&COMPANION_OWNER_SLOT).is_some();
         if !is_companion || self.theirs.is_some() || self.repair_options.is_manual_edit() {
             return Ok(None);
         }
