@@ -12,7 +12,7 @@ use std::{
     },
 };
 
-use crate::companion::Companion;
+use hardlog_adapter_core::key_values::Totals;
 
 /// A companion is worth cleaning if its garbage exceeds its length divided by this number. The log
 /// does not reclaim less.
@@ -59,18 +59,17 @@ impl GarbageIndex {
     }
 
     /// Updates the rank of a region after a write. That rarely takes the lock.
-    pub(crate) fn record(&self, region: u64, companion: &mut Companion) {
-        let totals = companion.state.totals;
+    pub(crate) fn record(&self, region: u64, totals: Totals, rank: &mut Rank) {
         let garbage_len = totals.len - totals.live_len;
         let mut new = Rank::default();
         if garbage_len >= GARBAGE_UNIT.max(totals.len / GARBAGE_DIVISOR) {
             let garbage_len = garbage_len / GARBAGE_UNIT * GARBAGE_UNIT;
             new = Rank { garbage_len, live_len: totals.live_len };
         }
-        if new.garbage_len == companion.rank.garbage_len {
+        if new.garbage_len == rank.garbage_len {
             return;
         }
-        let old = mem::replace(&mut companion.rank, new);
+        let old = mem::replace(rank, new);
         let mut regions = self.lock();
         let Regions { ranked, total, .. } = &mut *regions;
         ranked.remove(&(old.garbage_len, region));

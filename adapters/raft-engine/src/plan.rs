@@ -427,7 +427,7 @@ impl RegionPlan {
             // Readers need not wait until that is freed.
             drop(view);
             drop(old_map);
-            planner.store.garbage.record(region.id, companion);
+            planner.store.garbage.record(region.id, companion.state.totals, &mut companion.rank);
         }
     }
 }

@@ -82,7 +82,9 @@ impl Store {
     pub(crate) fn new(groups: Groups, table: Table, keys: Keys, config: &Config) -> Self {
         let garbage = GarbageIndex::new(config.garbage_len_max());
         for region in keys.hidden.values().filter_map(|id| table.get(id)) {
-            region.lock().companion.iter_mut().for_each(|it| garbage.record(region.id, it));
+            if let Some(companion) = &mut region.lock().companion {
+                garbage.record(region.id, companion.state.totals, &mut companion.rank);
+            }
         }
         let writer = groups.writer();
         Self {
