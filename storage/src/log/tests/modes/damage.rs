@@ -272,12 +272,13 @@ fn damage_in_a_long_batch_header_is_neither_returned_nor_rewritten() {
 /// An open does not authenticate the entries of the newest segment.
 #[test]
 fn a_forged_entry_in_the_active_segment_stays_listed_after_restarts() {
-    let options = with_keys(&[1]).recent_max(0);
+    let options = with_keys(&[1]);
     let (fs, mut log) = create(&options);
     log.append(&[entry(1, 1, 100)]).unwrap();
     log.save_vote(1, 1).unwrap();
     log.sync().unwrap();
     Body::Entry(0, 1).forge(&fs, log.incarnation());
+    log.wal().clear_caches();
     assert!(log.at(1).is_err());
     for _ in 0..2 {
         log.close().unwrap();
