@@ -263,17 +263,14 @@ impl Writers {
 
 /// Returns where to stop reading a segment whose successor is lost, or `None` for its last batch.
 ///
-/// A failed write can be complete after the sealed length, and the application may have reused its
-/// ids. If no index file has that length, a last batch counts only if a marker proves it durable.
+/// The successor had the copies of any batches after the sealed length, so the originals count again.
+/// The last one may be a failed write whose ids were reused, unless a marker proves it durable.
 pub(super) fn end_without_successor(
     fs: &dyn Fs,
     header: &SegmentHeader,
 ) -> Result<Option<Predecessor>> {
-    if let Some(sealed) = read_sealed_end(fs, header)? {
-        return Ok(Some(sealed));
-    }
     let SegmentHeader { id, salt, initial_synced_len, .. } = *header;
-    let mut end = None;
+    let (mut end, mut last_offset, mut is_damaged) = (None, 0, false);
     SegmentFile::open(fs, id)?.walk(None, WalkChecks::Basic, |event| {
         match event {
             WalkEvent::Batch(at, ..) if at.header.is_marker() => {
@@ -282,13 +279,15 @@ pub(super) fn end_without_successor(
             WalkEvent::Batch(at, ..) if at.offset >= initial_synced_len => {
                 let last_seq = at.header.seq.saturating_sub(1);
                 end = Some(Predecessor { id, salt, sealed_len: at.offset, last_seq });
+                last_offset = at.offset;
             }
-            WalkEvent::BadBody(_) | WalkEvent::Gap(_) => end = None,
+            WalkEvent::BadBody(_) | WalkEvent::Gap(_) => (end, is_damaged) = (None, true),
             _ => {}
         }
         ControlFlow::Continue(())
     })?;
-    Ok(end)
+    let sealed = read_sealed_end(fs, header)?;
+    Ok(sealed.filter(|sealed| is_damaged || last_offset < sealed.sealed_len).or(end))
 }
 
 /// Passes the State of `successor` to the attribution of the segment before it. That State shows

@@ -104,8 +104,6 @@ impl Discovery<'_, '_> {
             newest = self.read_newest(&header);
         }
         self.store.log_id = header.log_id;
-        self.store.is_newest_lost =
-            header.id != self.store.headers.newest || newest.sealed.is_some();
         let sealed_len = newest.sealed.map(|sealed| sealed.sealed_len);
         let corrections = std::mem::take(&mut newest.corrections);
         let segment = AssessedSegment::new(header, len, None);
@@ -115,11 +113,9 @@ impl Discovery<'_, '_> {
     fn read_newest(&mut self, header: &SegmentHeader) -> NewestSegment {
         let fs = self.request.fs;
         let is_newest_file = header.id == self.store.headers.newest;
-        let sealed = if is_newest_file {
-            self.check_unsealed(header)
-        } else {
-            self.value(end_without_successor(fs, header)).flatten()
-        };
+        self.store.is_newest_lost = !is_newest_file || self.check_unsealed(header).is_some();
+        let end = self.store.is_newest_lost.then(|| end_without_successor(fs, header));
+        let sealed = end.and_then(|end| self.value(end)?);
         let mut records = None;
         let mut corrections: Vec<Correction> = Vec::new();
         let scan = SegmentFile::open(fs, header.id).and_then(|file| {
