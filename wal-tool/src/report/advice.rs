@@ -21,7 +21,7 @@ use crate::{
         out::{Out, Style},
     },
     input::options::GroupSelector,
-    report::{group_text, next},
+    report::{group_text, hard_state, next},
 };
 
 /// Follows the verdict if a term or vote may be lost, because the verdict alone can look harmless.
@@ -36,6 +36,10 @@ const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes 
 const NO_NEW_GROUPS: &str = "The default log records a lost vote, so Groups::add fails: a group \
     with the same key may have voted, and been lost. First call acknowledge_loss on the default log, \
     and add groups only as new members.";
+
+const NO_MEMBERS: &str = "The log has neither entries nor a snapshot, so openraft knows no members \
+    until a leader sends them. If this is the only node, restore a backup, or initialize a new \
+    cluster in an empty directory.";
 
 /// An acknowledgement would remove the evidence that lets the node claim its log again.
 pub(crate) const IDENTITY_FIRST: &str = "Under hardlog-kv or hardlog-raft, do not acknowledge the \
@@ -293,6 +297,9 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
             "No snapshot covers the lost first entries{}, so the log cannot rebuild the state.",
             of_groups.unwrap_or_default()
         ));
+    }
+    if hard_state::has_lost_members(&report.summary) {
+        reasons.push(NO_MEMBERS.to_owned());
     }
     if advice == Advice::Replace {
         reasons

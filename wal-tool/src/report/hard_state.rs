@@ -39,6 +39,13 @@ pub(crate) fn commit(log: &Summary) -> Index {
     openraft(log).and_then(|slots| slots.committed).map_or(log.hard_state.commit, |id| id.index)
 }
 
+/// Whether a log of openraft has committed entries, but has lost all that name its members.
+pub(crate) fn has_lost_members(log: &Summary) -> bool {
+    let is_empty = log.window.is_some_and(|(first, next)| first == next);
+    let has_committed = openraft(log).is_some_and(|slots| slots.committed.is_some());
+    has_committed && is_empty && log.mark.is_none() && log.prev.is_none()
+}
+
 /// The `adapter` field of `status --json`.
 pub(crate) fn adapter_json(log: &Summary) -> Value {
     openraft(log).map_or(Value::Null, |_| json!({ "name": "openraft", "vote_slot": VOTE_SLOT }))

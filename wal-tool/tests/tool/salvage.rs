@@ -3,7 +3,10 @@
 use std::{fs, path::Path};
 
 use hardlog::{Batch, Class, DataLoss, EntryId, Groups, Log, Options};
-use hardlog_effort::{files::tree, payloads::Payloads};
+use hardlog_effort::{
+    files::{copy_dir, newest, tree},
+    payloads::Payloads,
+};
 use hardlog_raft_engine::{
     Config, Engine, LogBatch, MessageExt, ReadableSize, Resolution, ValueCodec,
 };
@@ -368,4 +371,42 @@ fn entry_zero_of_openraft_is_restored_or_reported_as_lost() {
     apply(home, "repair n1 --from-replica n2");
     let log = open(&dir, None);
     assert_eq!((log.first_log_index(), log.next_log_index()), (0, 31));
+}
+
+/// An open after a kill seals the segment before its last page, and copies the batches there.
+#[test]
+fn the_originals_make_up_for_the_copies_in_a_lost_segment() {
+    for is_proven in [false, true] {
+        let home = set_up(&[]);
+        let (home, dir) = (home.path(), home.path().join("n1"));
+        let mut log = Log::create(home.join("running"), options()).expect("create the log");
+        // The open would replace a short segment.
+        (3000..=3020).for_each(|last| append(&mut log, 1, last));
+        if is_proven {
+            log.marker_now().expect("write a marker");
+        }
+        copy_dir(&home.join("running"), &dir);
+        // Its worker writes the index file, which shows that a newer segment existed.
+        let (reopened, _) = Log::open(&dir, options().background(true)).expect("open the log");
+        reopened.close().expect("close cleanly");
+        fs::remove_file(newest(&dir, "wal")).expect("remove the segment");
+        apply(home, "repair n1");
+        let log = open(&dir, None);
+        assert_eq!(log.last_log_index(), Some(3019 + u64::from(is_proven)));
+        assert_eq!(log.data_loss(), Some(DataLoss::Vote));
+    }
+}
+
+#[test]
+fn the_advice_says_that_openraft_has_lost_its_members() {
+    for has_entries in [false, true] {
+        let home = written(None, |log| {
+            log.save_meta(1, Class::Promise, &[1, 1, 1]).expect("save the vote");
+            append(log, 1, if has_entries { 30 } else { 0 });
+            let committed = [30, 1, 0].map(u64::to_le_bytes).concat();
+            log.save_meta(2, Class::Ordered, &committed).expect("save the slot");
+        });
+        let printed = succeed(home.path(), "verify n1");
+        assert_eq!(printed.contains("neither entries nor a snapshot"), !has_entries, "{printed}");
+    }
 }
