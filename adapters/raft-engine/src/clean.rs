@@ -15,9 +15,11 @@ use crate::{Error, Result, region::Region, store::Store, write};
 
 /// The companions that one write cleans on a full disk. This bounds its latency.
 const COMPANIONS_PER_WRITE_MAX: usize = 16;
-/// The lengths that are tried for a step. Damage to its batch's header costs all of its values. The
+/// The lengths that are tried for a step. One bad sector in its batch costs all of its values. The
 /// last one only trims the obsolete entries at the front.
-const STEP_LENS: [u64; 5] = [256 << 10, 64 << 10, 16 << 10, 4 << 10, 0];
+const STEP_LENS: [u64; 3] = [16 << 10, 4 << 10, 0];
+/// A failed cleaning counts as this long, so that a write tries only a few.
+const FAILURE_COST: u64 = 256 << 10;
 /// During a round, a write cleans this multiple of its length, so that the round overtakes the writers.
 const PACE: u64 = 4;
 /// A step counts as at least this long.
@@ -79,7 +81,7 @@ fn free(store: &Store, id: u64, credit: &mut u64) -> bool {
     clean(store, &region, None, credit).unwrap_or_else(|error| {
         let rank = region.lock().companion.as_ref().map(|companion| companion.rank);
         store.garbage.record_failure(id, rank.unwrap_or_default());
-        *credit = credit.saturating_sub(STEP_LENS[0]);
+        *credit = credit.saturating_sub(FAILURE_COST);
         tracing::debug!(%error, region = id, "failed to free the space of obsolete key-values");
         true
     })

@@ -302,7 +302,8 @@ impl<'a> Planner<'a> {
         let displaces = plan.first_appended.is_some() && fits(added);
         match self.overflow {
             Overflow::Head | Overflow::HeadWithoutGrowth => (true, true),
-            _ if map.is_some() && self.step.is_some() => (false, false),
+            // A Raft state must not share the fate of a batch of old values.
+            _ if map.is_some() && self.step.is_some() => (fits(old), false),
             Overflow::Companion if map.is_some() && plan.indexes.is_empty() => (fits(old), false),
             _ if fits(old + added) => (true, true),
             Overflow::Companion if fits(old) && !displaces => (true, false),

@@ -1,11 +1,15 @@
 //! Maps of all sizes: their contents, their cost, and the groups that store them.
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
 };
 
-use hardlog::fs::sim::Rng;
+use hardlog::{Groups, fs::sim::Rng};
+use hardlog_adapter_core::key_values::{HEAD_SLOT, Header};
 use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_raft_engine::{Engine, Resolution};
 
@@ -93,6 +97,18 @@ fn deleting_a_large_value_frees_it_and_small_hot_keys_write_no_entries() {
         expected.write(&engine, &[(1, put("vote", version, 30)), (1, put("commit", version, 30))]);
     }
     assert_eq!(companions(&fs), before);
+}
+
+#[test]
+fn a_cleaning_leaves_a_short_head_in_its_slot() {
+    let (fs, engine) = create(1);
+    let mut expected = Model::default();
+    expected.write(&engine, &[(1, append(1..2, 10)), (1, put("vote", 1, 30))]);
+    (0..400).for_each(|_| expected.write(&engine, &[(1, put("hot", 1, 1000))]));
+    assert!(companions(&fs)[0].1 < 300_000, "nothing was cleaned");
+    let (groups, _) = Groups::open_on(Arc::new(fs.kill_image()), model::options()).unwrap();
+    let head = groups.get(1).unwrap().meta(HEAD_SLOT).unwrap();
+    assert!(Header::decode(&head).unwrap().1.any(|record| record.key == b"vote"));
 }
 
 #[test]
