@@ -50,7 +50,7 @@ impl Shape {
     pub(crate) fn options(&self) -> Options {
         let options = Options::new().segment_size(self.segment_size).background(false);
         // An open keeps the unsynced batches, as the writer did.
-        options.recent_max(1 << 20).compression(self.is_compressed).scrub_rate(u64::MAX)
+        options.unsynced_max(1 << 20).compression(self.is_compressed).scrub_rate(u64::MAX)
     }
 
     pub(crate) fn open(&self, dir: &Path) -> Groups {
