@@ -17,7 +17,10 @@ use hardlog_adapter_core::key_values::Totals;
 /// A companion is worth cleaning if its garbage exceeds its length divided by this number. The log
 /// does not reclaim less.
 const GARBAGE_DIVISOR: u64 = 4;
-/// Garbage counts in this unit, which a step of cleaning may itself add to the log.
+/// About what a step of cleaning adds to the log beside its values. A higher limit would let many
+/// small regions fill a volume with garbage that nothing frees.
+const GARBAGE_MIN: u64 = 256;
+/// Longer garbage counts in this unit, so that few writes change a rank.
 const GARBAGE_UNIT: u64 = 4096;
 
 #[derive(Default)]
@@ -62,8 +65,8 @@ impl GarbageIndex {
     pub(crate) fn record(&self, region: u64, totals: Totals, rank: &mut Rank) {
         let garbage_len = totals.len - totals.live_len;
         let mut new = Rank::default();
-        if garbage_len >= GARBAGE_UNIT.max(totals.len / GARBAGE_DIVISOR) {
-            let garbage_len = garbage_len / GARBAGE_UNIT * GARBAGE_UNIT;
+        if garbage_len >= GARBAGE_MIN.max(totals.len / GARBAGE_DIVISOR) {
+            let garbage_len = GARBAGE_MIN.max(garbage_len / GARBAGE_UNIT * GARBAGE_UNIT);
             new = Rank { garbage_len, live_len: totals.live_len };
         }
         if new.garbage_len == rank.garbage_len {

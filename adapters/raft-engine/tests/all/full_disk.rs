@@ -335,6 +335,23 @@ fn a_purge_names_regions_on_a_volume_that_is_smaller_than_its_threshold() {
     }
 }
 
+/// No region has much garbage when they have filled the volume together.
+#[test]
+fn many_small_maps_are_overwritten_on_a_tight_volume() {
+    for (region_count, capacity) in [(24, 1 << 20), (60, 1900 << 10)] {
+        let (fs, engine) = create(1);
+        fs.set_capacity(Some(capacity));
+        let mut expected = Model::default();
+        for step in 0..budget(600_u64, 5000) {
+            let key = (step / region_count % 3).to_string();
+            let ops = [(1 + step % region_count, put(&key, step.to_le_bytes()[0], 208))];
+            model::write(&engine, &ops, false).unwrap();
+            expected.apply(&ops);
+        }
+        assert!(Model::read(&engine) == expected);
+    }
+}
+
 #[test]
 fn one_refused_write_cleans_only_some_of_many_companions() {
     let fs = SimFs::new(1);
