@@ -37,9 +37,9 @@ const NO_NEW_GROUPS: &str = "The default log records a lost vote, so Groups::add
     with the same key may have voted, and been lost. First call acknowledge_loss on the default log, \
     and add groups only as new members.";
 
-const NO_MEMBERS: &str = "The log has neither entries nor a snapshot, so openraft knows no members \
-    until a leader sends them. If this is the only node, restore a backup, or initialize a new \
-    cluster in an empty directory.";
+const NO_MEMBERS: &str = "A log of openraft has neither entries nor a snapshot, so it knows no \
+    members until a leader sends them. If this is the only node, it cannot commit: restore a backup, \
+    or initialize a new cluster in an empty log.";
 
 /// An acknowledgement would remove the evidence that lets the node claim its log again.
 pub(crate) const IDENTITY_FIRST: &str = "Under hardlog-kv or hardlog-raft, do not acknowledge the \
@@ -298,7 +298,8 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
             of_groups.unwrap_or_default()
         ));
     }
-    if hard_state::has_lost_members(&report.summary) {
+    let mut logs = report.added().map(|group| &group.log).chain([&report.summary]);
+    if logs.any(hard_state::has_lost_members) {
         reasons.push(NO_MEMBERS.to_owned());
     }
     if advice == Advice::Replace {

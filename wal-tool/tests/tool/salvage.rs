@@ -13,7 +13,7 @@ use hardlog_raft_engine::{
 
 use crate::{
     code,
-    drills::{apply, set_up},
+    drills::{apply, output_of, set_up},
     keys::succeed,
     text, tool,
 };
@@ -399,14 +399,14 @@ fn the_originals_make_up_for_the_copies_in_a_lost_segment() {
 
 #[test]
 fn the_advice_says_that_openraft_has_lost_its_members() {
-    for has_entries in [false, true] {
-        let home = written(None, |log| {
+    for (key, has_entries) in [(None, false), (Some(7), false), (None, true)] {
+        let home = written(key, |log| {
             log.save_meta(1, Class::Promise, &[1, 1, 1]).expect("save the vote");
             append(log, 1, if has_entries { 30 } else { 0 });
             let committed = [30, 1, 0].map(u64::to_le_bytes).concat();
             log.save_meta(2, Class::Ordered, &committed).expect("save the slot");
         });
-        let printed = succeed(home.path(), "verify n1");
+        let printed = output_of(home.path(), "verify n1");
         assert_eq!(printed.contains("neither entries nor a snapshot"), !has_entries, "{printed}");
     }
 }
