@@ -59,7 +59,8 @@ fn an_idle_group_costs_an_open_little_memory_and_no_call() {
     let count: u64 = hardlog_effort::budget(2500, 10_000);
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("store");
-    let options = Options::new().background(false);
+    // A short segment would stay in the ring, which has its own limit.
+    let options = Options::new().recent_max(0).background(false);
     let groups = Groups::create(&dir, options.clone()).unwrap();
     let mut logs = groups.add_all(0..count).unwrap();
     for log in &mut logs {

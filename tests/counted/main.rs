@@ -42,6 +42,8 @@ const INDEX_READS: u64 = 2;
 const APPEND_ALLOCATIONS: u64 = 6;
 /// The allocations of an iterator over a few thousand entries, for its read buffers.
 const SCAN_ALLOCATIONS: u64 = 8;
+/// Those for the active segment, which is copied from the ring like any other from its file.
+const RING_SCAN_ALLOCATIONS: u64 = 2;
 
 fn options() -> Options {
     Options::new()
@@ -198,10 +200,12 @@ fn a_read_allocates_its_payload_and_nothing_else() {
     let known = measure(|| drop(log.at(250).unwrap())).count_total;
     assert_eq!(known, 1, "by position");
     let scan = || assert!(log.entries(1..u64::MAX, u64::MAX).count() > 1900);
+    // With large pages, the open copies the last batch to the new segment.
+    let max = SCAN_ALLOCATIONS + if fs.block() > 4096 { RING_SCAN_ALLOCATIONS } else { 0 };
     // The first scan loads each segment's index.
     let first = measure(scan).count_total;
-    assert!(first <= SCAN_ALLOCATIONS + 4 * 3, "{first}");
+    assert!(first <= max + 4 * 3, "{first}");
     let scan = measure(scan).count_total;
     println!("a scan of {} entries: {scan} allocations", log.next_log_index());
-    assert!(scan <= SCAN_ALLOCATIONS, "{scan}");
+    assert!(scan <= max, "{scan}");
 }
