@@ -289,19 +289,7 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
     if report.unreadable_bytes > 0 {
         reasons.push("The disk has unreadable sectors, and should be replaced.".to_owned());
     }
-    let startless = report.added().filter(|group| group.log.has_lost_start());
-    let startless: Vec<_> = startless.map(|group| group.key).collect();
-    let of_groups = group_text::describe_affected(&startless).map(|groups| format!(" of {groups}"));
-    if report.summary.has_lost_start() || of_groups.is_some() {
-        reasons.push(format!(
-            "No snapshot covers the lost first entries{}, so the log cannot rebuild the state.",
-            of_groups.unwrap_or_default()
-        ));
-    }
-    let mut logs = report.added().map(|group| &group.log).chain([&report.summary]);
-    if logs.any(hard_state::has_lost_members) {
-        reasons.push(NO_MEMBERS.to_owned());
-    }
+    reasons.extend(describe_lost_starts(report));
     if advice == Advice::Replace {
         reasons
             .push("Add a node with a new id and an empty directory, then remove this one.".into());
@@ -357,6 +345,25 @@ fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {
     } else if report.data_loss() == Some(DataLoss::SyncedData) {
         reasons
             .push("Synced data was lost: do not let this node vote until it has caught up.".into());
+    }
+    reasons
+}
+
+/// Says which logs cannot rebuild their state, because they have lost their first entries.
+fn describe_lost_starts(report: &VerifyReport) -> Vec<String> {
+    let mut reasons = Vec::new();
+    let startless = report.added().filter(|group| group.log.has_lost_start());
+    let startless: Vec<_> = startless.map(|group| group.key).collect();
+    let of_groups = group_text::describe_affected(&startless).map(|groups| format!(" of {groups}"));
+    if report.summary.has_lost_start() || of_groups.is_some() {
+        reasons.push(format!(
+            "No snapshot covers the lost first entries{}, so the log cannot rebuild the state.",
+            of_groups.unwrap_or_default()
+        ));
+    }
+    let mut logs = report.added().map(|group| &group.log).chain([&report.summary]);
+    if logs.any(hard_state::has_lost_members) {
+        reasons.push(NO_MEMBERS.to_owned());
     }
     reasons
 }
