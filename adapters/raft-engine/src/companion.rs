@@ -142,7 +142,7 @@ impl Companion {
         let pass = self.pass.get_or_insert_with(|| {
             let mut pass = Pass { puts: map.iter().cloned().collect(), end, len: totals.len };
             pass.puts.sort_unstable_by_key(|put| put.index);
-            // The puts that follow the last obsolete entry are in nobody's way.
+            // The puts after the last obsolete entry do not prevent its trim, and need no copy.
             let can_stay = |put: &Put, end| put.index + 1 == end && Some(put.index) > damaged;
             while let Some(put) = pass.puts.pop_if(|put| can_stay(put, pass.end)) {
                 pass.end = put.index;

@@ -90,7 +90,7 @@ impl Drop for Engine {
         }
         self.wal.shut_down();
         // The panic hook has already reported a panic, and durability does not depend on the worker.
-        let _ = background.map(|(keeper, _watch)| keeper.join());
+        let _ = background.map(|(worker, _watch)| worker.join());
         self.wal.request_thread.join();
         self.wal.scrub_thread.join();
         self.wal.snapshots.permit().revoke();

@@ -116,7 +116,7 @@ impl Log {
         (log, report)
     }
 
-    /// Acquires a group's handle. `None` if the group does not exist or its handle is in use.
+    /// Acquires a group's handle. Fails if the group does not exist or its handle is in use.
     fn of(engine: &Arc<Engine>, published: Arc<PublishedLog>) -> Result<Self> {
         let owner = Arc::default();
         *published.lock_owner()? = Some(Arc::downgrade(&owner));

@@ -113,9 +113,9 @@ impl Options {
         /// [`Options::unsynced_max`] limits them too.
         write_window: u64,
         /// The memory for the last batches of the active segment, which serves reads; 1 MiB by default.
-        /// An idle log releases it. It also restores an active segment that another program has
-        /// deleted, if that is no longer. The log syncs in the background whenever this many bytes,
-        /// or at least 1 MiB, are unsynced.
+        /// An idle log keeps at most 256 KiB of it. If another program deletes the active segment, the
+        /// log restores that from this memory, provided that all of it fits. The log syncs in the
+        /// background whenever this many bytes, or at least 1 MiB, are unsynced.
         recent_max: u64,
         /// The memory that unsynced batches may use, unless [`Options::recent_max`] is more; 16 MiB by
         /// default. Batches stay in memory until they are durable, so a write waits for a sync at this

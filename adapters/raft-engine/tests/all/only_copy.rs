@@ -232,7 +232,7 @@ struct Case<'a> {
     found: Region,
     /// The bytes of the damaged batches.
     hit: &'a [u8],
-    /// What the open has said about it.
+    /// The part of the open's error message that describes it.
     warning: &'a str,
     /// Whether its companion was trimmed after the first damaged batch.
     is_trimmed: bool,
