@@ -56,37 +56,32 @@ impl Format {
     }
 
     /// Encodes State as one or more batches. `groups` starts with group 0.
-    pub(crate) fn encode_state(
+    pub(crate) fn encode_state<'a>(
         self,
-        groups: &[StateRow<&LogState>],
+        mut groups: impl Iterator<Item = StateRow<&'a LogState>>,
         shared: SharedState,
-    ) -> Vec<Vec<u8>> {
-        match self {
-            Self::SingleLog => vec![encode_state(groups[0].state)],
-            Self::Groups => rows::encode(groups.iter().cloned(), shared),
-        }
+    ) -> impl Iterator<Item = Vec<u8>> {
+        let single = (self == Self::SingleLog).then(|| groups.next()).flatten();
+        single.map(|row| encode_state(row.state)).into_iter().chain(rows::encode(groups, shared))
     }
 
     /// Encodes the marker that lists all `groups`, after the batch `seq`.
-    pub(crate) fn encode_first_marker(
+    pub(crate) fn encode_first_marker<'a>(
         self,
-        groups: &[StateRow<&LogState>],
+        groups: impl Iterator<Item = StateRow<&'a LogState>>,
         shared: SharedState,
         seq: u64,
     ) -> Vec<u8> {
-        let distance = |row: &StateRow<_>| (row.number, seq_distance(seq, row.last_write_seq));
-        let created = |row: &StateRow<&LogState>| {
-            (row.number, NewGroup { key: row.key, first: row.state.first })
-        };
-        let summary = MarkerSummary {
-            since: None,
-            shared,
-            writers: groups.iter().map(distance).collect(),
-            created: groups[1..].iter().map(created).collect(),
-            destroyed: Vec::new(),
-            hard_states: groups.iter().map(|row| (row.number, row.state)).collect(),
-        };
-        self.encode_marker(&summary, groups[0].state)
+        let (mut writers, mut created, mut hard_states) = (Vec::new(), Vec::new(), Vec::new());
+        for StateRow { number, key, last_write_seq, state, .. } in groups {
+            writers.push((number, seq_distance(seq, last_write_seq)));
+            created.extend((number > 0).then_some((number, NewGroup { key, first: state.first })));
+            hard_states.push((number, state));
+        }
+        let (group0, destroyed) = (hard_states[0].1, Vec::new());
+        let summary =
+            MarkerSummary { since: None, shared, writers, created, destroyed, hard_states };
+        self.encode_marker(&summary, group0)
     }
 
     /// Encodes a marker. The marker of a single log always repeats the hard state of `group0`.

@@ -165,8 +165,8 @@ pub(crate) struct EntryIndex {
     last_run: Option<(Term, u64)>,
     sealed: Table<SealedSpan>,
     /// The segment that receives new entries. In a multi-group store it may have been sealed since.
-    /// The group switches to the current segment on its next write, or when the background worker
-    /// visits it.
+    /// The group switches to the current segment on its next write. If the background worker visits it
+    /// first, it gets a [detached](Segment::detached) one, and later rotations leave it alone.
     active: ActiveSegment,
     /// Rows of the live entries in the active segment.
     active_rows: ActiveRows,
@@ -368,13 +368,12 @@ impl EntryIndex {
         let segment = Arc::clone(&self.active);
         self.active = ActiveSegment::new(successor);
         debug_assert!(
-            segment.id() < self.active.id(),
+            segment.id() <= self.active.id(),
             "segment {} cannot succeed segment {}",
             self.active.id(),
             segment.id()
         );
-        let rows = self.active_rows.to_vec();
-        self.active_rows.clear();
+        let rows = std::mem::take(&mut self.active_rows).to_vec();
         if let Some(rows) = LazyRows::in_memory(rows, next) {
             self.sealed.insert(SealedSpan::new(segment, next, rows, self.lowest_truncation));
         }

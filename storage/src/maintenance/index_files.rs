@@ -61,13 +61,15 @@ struct PendingIndex {
 pub(crate) struct UnfinishedRotation {
     /// The sealed segment, or `None` if the successor replaced it.
     pub(crate) sealed: Option<Arc<Segment>>,
-    /// All groups' versions at the sealed length.
+    /// The versions at the sealed length of group 0, and of all groups that refer to the old segment.
     pub(crate) versions: GroupVersions,
 }
 
 impl UnfinishedRotation {
     /// Advances the groups to the `active` segment, and queues the sealed segment's index file.
-    fn finish(self, active: &Arc<Segment>, indexes: &IndexWriter) {
+    fn finish(self, active: &Segment, indexes: &IndexWriter) {
+        // A group that stays idle then keeps no file open, and needs no further visit.
+        let active = &Arc::new(active.detached());
         let mut pending = self.sealed.map(|segment| {
             let contents = IndexContents::new(segment.header.format, self.versions.len());
             PendingIndex { segment, contents }

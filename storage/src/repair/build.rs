@@ -79,7 +79,7 @@ impl SegmentWriter {
             let StateRow { number, key, last_write_seq, corruption, ref state } = *row;
             StateRow { number, key, last_write_seq, corruption, state }
         });
-        let mut state = header.format.encode_state(&borrowed.collect::<Vec<_>>(), shared);
+        let mut state = header.format.encode_state(borrowed, shared).collect::<Vec<_>>();
         let seq = header.predecessor.map_or(0, |p| p.last_seq);
         let first = FirstBatch { seq, state: state.remove(0) };
         let mut writer = Self {

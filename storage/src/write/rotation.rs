@@ -33,8 +33,8 @@ mod verify;
 use std::sync::{Arc, MutexGuard};
 
 use self::{
-    create::{CreatedSegment, SegmentFactory, SuccessorPlan},
-    handover::{GroupHandover, Handover, replay_tail, state_row},
+    create::{CreatedSegment, Rows, SegmentFactory, SuccessorPlan},
+    handover::{GroupHandover, Handover, replay_tail},
 };
 use crate::{
     batch::Format,
@@ -120,7 +120,7 @@ pub(crate) struct Rotator<'a> {
 /// A successor that is durable under its final name, but not in use yet.
 struct Successor {
     created: CreatedSegment,
-    groups: Vec<GroupHandover>,
+    groups: GroupHandover,
     /// The oldest segment that the log needs once the successor is in use.
     oldest: SegmentId,
 }
@@ -382,14 +382,16 @@ impl<'a> Rotator<'a> {
         let oldest = writer.groups.oldest_live(kept.unwrap_or(id));
         let last = handover.sealed_at.seq + handover.tail.len() as u64;
         self.check_successor(last, oldest)?;
-        let groups = handover.versions(writer);
+        let groups = GroupHandover::new(writer, handover.sealed_at.seq);
+        let rows = Rows {
+            at_seal: Box::new(groups.rows_at_seal()),
+            newest: Box::new(groups.newest_rows()),
+        };
         let plan = SuccessorPlan {
             id,
             format: self.format,
             handover,
             old: Some(&old),
-            at_seal: groups.iter().map(|group| state_row(&group.log, &group.at_seal)).collect(),
-            newest: groups.iter().map(|group| state_row(&group.log, &group.newest)).collect(),
             shared: writer.groups.shared_state(oldest),
             batch_max_min: writer.stream.batch_max_min(),
             segment_len: writer.stream.segment_len(),
@@ -397,7 +399,7 @@ impl<'a> Rotator<'a> {
             needs_zeros: writer.stream.fills_active(0) && self.active().created_by_process,
         };
         let factory = SegmentFactory::of(self.core);
-        let created = factory.create(&plan, blank, room, Some(&mut self.writer))?;
+        let created = factory.create((&plan, rows), blank, room, Some(&mut self.writer))?;
         Ok(Successor { created, groups, oldest })
     }
 
@@ -424,12 +426,9 @@ impl<'a> Rotator<'a> {
         self.writer.stream.switch_segment(handover.sealed_at, Arc::clone(&segment), end);
         let tail = &mut self.writer.tail;
         tail.restart(DurablePoint { end: state_end, seq: handover.sealed_at.seq });
-        let versions = replay_tail(&groups, (&segment, &copied), tail, oldest);
-        // The groups that did not write in the tail get a version for the new segment later, at
-        // their next write or from the background worker.
-        for (log, version) in versions {
-            log.publish(Arc::new(version));
-        }
+        // The groups that did not write in the tail leave the old segment later, at their next write
+        // or through the background worker.
+        replay_tail(&groups, (&segment, &copied), tail, oldest);
         let sealed = handover.seals(&old).then(|| Arc::clone(&old));
         if sealed.is_none() {
             self.retire(&old);
@@ -437,7 +436,8 @@ impl<'a> Rotator<'a> {
                 self.writer.last_written = segment.id();
             }
         }
-        let versions = groups.into_iter().map(|group| (group.log, group.at_seal)).collect();
+        let versions = groups.users_of(&old);
+        drop(groups);
         self.record_switch(UnfinishedRotation { sealed, versions }, oldest);
     }
 

@@ -58,9 +58,9 @@ impl DecodedState {
 pub(crate) fn encode<'a>(
     rows: impl IntoIterator<Item = StateRow<&'a LogState>>,
     shared: SharedState,
-) -> Vec<Vec<u8>> {
+) -> impl Iterator<Item = Vec<u8>> {
     let mut rows = rows.into_iter().peekable();
-    std::iter::from_fn(|| rows.peek().is_some().then(|| encode_batch(&mut rows, shared))).collect()
+    std::iter::from_fn(move || rows.peek().is_some().then(|| encode_batch(&mut rows, shared)))
 }
 
 fn encode_batch<'a>(

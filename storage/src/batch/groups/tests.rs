@@ -244,7 +244,7 @@ fn state_rows_round_trip_in_batches_of_bounded_length() {
         })
         .collect();
     let shared = SharedState { next_group: u32::MAX, oldest_segment: u64::MAX };
-    let mut batches = rows::encode(all.iter().cloned(), shared);
+    let mut batches: Vec<_> = rows::encode(all.iter().cloned(), shared).collect();
     assert!(batches.iter().all(|batch| batch.len() < 192 << 10), "a State batch is too long");
     assert!(batches.len() <= 100, "{} batches", batches.len());
     let (mut found, mut shared_states) = (Vec::new(), Vec::new());
@@ -269,7 +269,7 @@ fn state_rows_round_trip_in_batches_of_bounded_length() {
         state: row.state.clone(),
     };
     assert_eq!(found, all.into_iter().map(owned).collect::<Vec<_>>());
-    assert!(rows::encode([], shared).is_empty());
+    assert_eq!(rows::encode([], shared).count(), 0);
 }
 
 fn summary_of(since: Option<u64>, states: &[(GroupNumber, LogState)]) -> MarkerSummary<&LogState> {

@@ -24,8 +24,6 @@ use crate::{
 
 /// The most rows that a version holds itself.
 const RECENT_MAX: usize = 4;
-/// The most rows for which the shared vector keeps its space in the next segment.
-const RESERVED_MAX: usize = 256;
 
 /// The rows of the active segment. A clone is an immutable snapshot.
 #[derive(Clone)]
@@ -35,7 +33,7 @@ pub(super) struct ActiveRows {
     /// The rows that started before the last truncation.
     settled: Table<IndexRow>,
     /// The later rows, of which this version sees the first `shared_len`.
-    shared: Arc<RwLock<Vec<IndexRow>>>,
+    shared: Option<Arc<RwLock<Vec<IndexRow>>>>,
     shared_len: u32,
     /// Where `shared` will probably store its next rows, for a prefetch without the lock.
     next_address: usize,
@@ -57,7 +55,7 @@ impl Default for ActiveRows {
         Self {
             first: None,
             settled: Table::default(),
-            shared: Arc::default(),
+            shared: None,
             shared_len: 0,
             next_address: 0,
             recent: [IndexRow::truncated(0, 0); RECENT_MAX],
@@ -77,23 +75,6 @@ impl fmt::Debug for ActiveRows {
 }
 
 impl ActiveRows {
-    /// Removes all rows. The memory is reused unless another version needs it.
-    pub(super) fn clear(&mut self) {
-        match Arc::get_mut(&mut self.shared) {
-            Some(rows) => {
-                let rows = rows.get_mut().unwrap_or_else(PoisonError::into_inner);
-                let reserved = rows.len().min(RESERVED_MAX);
-                rows.clear();
-                rows.shrink_to(2 * reserved);
-            }
-            None => self.shared = Arc::default(),
-        }
-        self.first = None;
-        self.settled = Table::default();
-        self.shared_len = 0;
-        self.recent_len = 0;
-    }
-
     /// Appends `row` if `starts_row` returns true for the last row, and otherwise adds its payload
     /// size to the last row. Returns whether `row` was appended.
     pub(super) fn add(
@@ -126,15 +107,15 @@ impl ActiveRows {
 
     #[inline(always)]
     pub(super) fn prefetch_for_append(&self) {
-        if self.recent().len() == RECENT_MAX {
-            prefetch_shared(&self.shared);
+        if let Some(shared) = self.shared.as_ref().filter(|_| self.recent().len() == RECENT_MAX) {
+            prefetch_shared(shared);
             prefetch_at(self.next_address, size_of_val(&self.recent));
         }
     }
 
     pub(super) fn prefetch(&self, level: Level) {
         match level {
-            Level::Root => prefetch_shared(&self.shared),
+            Level::Root => self.shared.iter().for_each(prefetch_shared),
             Level::Items => self.with_shared(prefetch_slice),
             Level::Targets => {}
         }
@@ -142,7 +123,8 @@ impl ActiveRows {
 
     /// Moves the recent rows, of which there are [`RECENT_MAX`], to the shared vector.
     fn share_recent(&mut self) {
-        let mut rows = self.shared.write().unwrap_or_else(PoisonError::into_inner);
+        let mut rows =
+            self.shared.get_or_insert_default().write().unwrap_or_else(PoisonError::into_inner);
         debug_assert_eq!(rows.len(), self.shared_len as usize, "only the newest version adds rows");
         rows.extend_from_slice(&self.recent);
         self.next_address = rows.as_ptr_range().end.addr();
@@ -177,7 +159,7 @@ impl ActiveRows {
 
     /// Removes the entries from `from` on. Older versions keep them.
     pub(super) fn truncate(&mut self, from: Index) {
-        let shared = std::mem::take(&mut self.shared);
+        let shared = self.shared.take().unwrap_or_default();
         let shared = shared.read().unwrap_or_else(PoisonError::into_inner);
         let appended = shared.iter().take(self.shared_len as usize);
         let appended = appended.chain(&self.recent[..self.recent_len as usize]);
@@ -237,10 +219,10 @@ impl ActiveRows {
     }
 
     fn with_shared<T>(&self, visit: impl FnOnce(&[IndexRow]) -> T) -> T {
-        if self.shared_len == 0 {
+        let Some(shared) = self.shared.as_ref().filter(|_| self.shared_len > 0) else {
             return visit(&[]);
-        }
-        let rows = self.shared.read().unwrap_or_else(PoisonError::into_inner);
+        };
+        let rows = shared.read().unwrap_or_else(PoisonError::into_inner);
         visit(&rows[..self.shared_len as usize])
     }
 }

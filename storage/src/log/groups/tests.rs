@@ -434,3 +434,34 @@ fn a_full_disk_leaves_entries_the_space_of_a_fully_allocated_segment() {
         log.append_commands(1, [payload.clone()]).unwrap();
     }
 }
+
+#[test]
+fn rotations_leave_an_idle_group_alone_and_it_can_write_again() {
+    let (fs, groups) = create();
+    let [mut idle, mut busy] = [1, 2].map(|key| groups.add(key).unwrap());
+    idle.append_commands(1, ["before"]).unwrap();
+    fill(&mut busy, 1);
+    let published = Arc::clone(&idle.reader().published);
+    // A change to a version that someone holds would replace it.
+    let held = published.version();
+    fill(&mut busy, 3);
+    assert!(Arc::ptr_eq(&held, &published.version()));
+    idle.append_commands(1, ["after"]).unwrap();
+    fill(&mut busy, 2);
+    let payloads = |log: &Log| [1, 2].map(|index| log.at(index).unwrap().payload);
+    assert_eq!(payloads(&idle), ["before", "after"]);
+    let (reopened, _) = Groups::open_on(Arc::new(fs.kill_image()), options()).unwrap();
+    assert_eq!(payloads(&reopened.get(1).unwrap()), ["before", "after"]);
+}
+
+#[test]
+fn an_index_that_no_reader_accepts_is_refused() {
+    let (_fs, groups) = create();
+    let mut log = groups.add(1).unwrap();
+    log.reset(Index::MAX, None).unwrap();
+    let mark = crate::SnapshotMark { id: crate::EntryId::new(Index::MAX, 1), size: 1, crc: 0 };
+    for batch in [Batch::new().trim_tail(Index::MAX), Batch::new().mark_snapshot(mark)] {
+        let refused = log.write(batch).unwrap_err();
+        assert!(matches!(refused, Error::Invalid(InvalidBatch::IndexSpace)), "{refused}");
+    }
+}

@@ -78,7 +78,7 @@ impl TestSegment {
                 corruption: None,
                 state: &segment.state,
             };
-            rows::encode([row], segment.shared()).swap_remove(0)
+            rows::encode([row], segment.shared()).next().expect("one batch")
         } else {
             encode_state(&segment.state)
         };

@@ -5,6 +5,7 @@
 
 use std::{
     io::{self, ErrorKind},
+    iter::once,
     sync::Arc,
 };
 
@@ -39,10 +40,6 @@ pub(super) struct SuccessorPlan<'a> {
     pub(crate) handover: &'a Handover,
     /// The segment whose ring has the tail.
     pub(crate) old: Option<&'a Segment>,
-    /// All groups at the sealed length but with their newest hard state, for State.
-    pub(crate) at_seal: Vec<StateRow<&'a LogState>>,
-    /// All groups after the tail, for the first marker.
-    pub(crate) newest: Vec<StateRow<&'a LogState>>,
     pub(crate) shared: SharedState,
     /// The header must allow batches of at least this length.
     pub(crate) batch_max_min: u64,
@@ -50,6 +47,16 @@ pub(super) struct SuccessorPlan<'a> {
     pub(crate) segment_len: u64,
     /// Whether syncs are small enough to gain from zero-filled space.
     pub(crate) needs_zeros: bool,
+}
+
+type RowIter<'a> = Box<dyn Iterator<Item = StateRow<&'a LogState>> + 'a>;
+
+/// All groups, starting with group 0.
+pub(super) struct Rows<'a> {
+    /// At the sealed length but with their newest hard state, for State.
+    pub(super) at_seal: RowIter<'a>,
+    /// After the tail, for the first marker.
+    pub(super) newest: RowIter<'a>,
 }
 
 /// The length to zero-fill in a new segment whose contents end at `end`: the segment reserve, and one
@@ -83,21 +90,25 @@ impl<'a> SegmentFactory<'a> {
 
     /// Creates the first segment of a new directory, whose default log has the given state.
     pub(crate) fn create_first(&self, state: &LogState) -> Result<CreatedSegment> {
-        let rows = vec![StateRow { number: 0, key: 0, last_write_seq: 0, corruption: None, state }];
+        let row =
+            || once(StateRow { number: 0, key: 0, last_write_seq: 0, corruption: None, state });
         let sealed_at = DurablePoint { end: 0, seq: 0 };
         let plan = SuccessorPlan {
             id: 1,
             format: Format::SingleLog,
             handover: &Handover { sealed_at, tail: Vec::new(), predecessor: None },
             old: None,
-            at_seal: rows.clone(),
-            newest: rows,
             shared: SharedState::default(),
             batch_max_min: 0,
             segment_len: self.options.segment_size,
             needs_zeros: true,
         };
-        self.create(&plan, None, None, None)
+        self.create(
+            (&plan, Rows { at_seal: Box::new(row()), newest: Box::new(row()) }),
+            None,
+            None,
+            None,
+        )
     }
 
     /// Writes, syncs and renames the segment that `plan` describes, in `blank` or else in a new
@@ -105,14 +116,14 @@ impl<'a> SegmentFactory<'a> {
     /// [`Self::install`] for `writer`.
     pub(super) fn create(
         &self,
-        plan: &SuccessorPlan<'_>,
+        (plan, rows): (&SuccessorPlan<'_>, Rows<'_>),
         blank: Option<BlankFile>,
         room: Option<u64>,
         writer: Option<&mut Writer>,
     ) -> Result<CreatedSegment> {
         let blank = blank.map_or_else(|| BlankFile::create(self.fs, segment_name(plan.id)), Ok)?;
         let created =
-            self.write_contents(plan, &blank, room).map_err(|e| self.discard(&blank, e))?;
+            self.write_contents((plan, rows), &blank, room).map_err(|e| self.discard(&blank, e))?;
         self.install(&blank, plan.id, writer)?;
         tracing::debug!(segment = plan.id, copied = plan.handover.tail.len(), "created a segment");
         Ok(created)
@@ -187,14 +198,16 @@ impl<'a> SegmentFactory<'a> {
     /// (`Options::reserve`).
     fn write_contents(
         &self,
-        plan: &SuccessorPlan<'_>,
+        (plan, rows): (&SuccessorPlan<'_>, Rows<'_>),
         blank: &BlankFile,
         room: Option<u64>,
     ) -> Result<CreatedSegment> {
         let Handover { sealed_at, tail, predecessor } = plan.handover;
         let path = segment_path(self.fs, plan.id);
         let header = self.header(plan.id, plan.format, *predecessor, plan.batch_max_min)?;
-        let mut batches = plan.format.encode_state(&plan.at_seal, plan.shared).into_iter();
+        let mut at_seal = rows.at_seal.peekable();
+        let older_end = at_seal.peek().expect("group 0 always exists").state.end();
+        let mut batches = plan.format.encode_state(at_seal, plan.shared).peekable();
         let state = batches.next().expect("State has at least one batch");
         let first = FirstBatch { seq: sealed_at.seq, state };
         let mut new = NewSegment::begin(self.fs, blank, path, header, first)?;
@@ -203,7 +216,7 @@ impl<'a> SegmentFactory<'a> {
         while let Some(mut batch) = batches.next() {
             new.assign_offset(&mut batch, sealed_at.seq);
             bytes.extend_from_slice(&batch);
-            if bytes.len() >= RUN || batches.len() == 0 {
+            if bytes.len() >= RUN || batches.peek().is_none() {
                 new.write(&bytes, at)?;
                 at = new.end();
                 bytes.clear();
@@ -232,14 +245,14 @@ impl<'a> SegmentFactory<'a> {
             Some(room) => end + room,
             None => usual_preallocation(end, plan.segment_len),
         };
-        let marker = plan.format.encode_first_marker(&plan.newest, plan.shared, new.seq());
+        let marker = plan.format.encode_first_marker(rows.newest, plan.shared, new.seq());
         let BuiltSegment { header, path, marker, preallocated_len, .. } =
             new.finish(marker, room)?;
         match tail.is_empty() {
             true => ring = Ring::at(header.initial_synced_len),
             false => ring.push(header.initial_synced_len - marker.len() as u64, &marker),
         }
-        let segment = Segment::created_in(blank, header, path, plan.at_seal[0].state.end());
+        let segment = Segment::created_in(blank, header, path, older_end);
         segment.raise_preallocated_len(preallocated_len);
         segment.set_recent(ring);
         Ok(CreatedSegment { segment: Arc::new(segment), state_end, copied })

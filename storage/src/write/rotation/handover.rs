@@ -7,9 +7,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    batch::{groups::rows::StateRow, hard_state::GroupHardState, state::LogState},
+    batch::{
+        groups::{GroupNumber, rows::StateRow},
+        hard_state::GroupHardState,
+        state::LogState,
+    },
     core::{
         Writer,
+        registry::{GroupVersions, Logs},
         tail::{Tail, TailBatch},
     },
     group::{Version, format::ReplayedChange, index::rewritten::SegmentRelease, undo::Undo},
@@ -27,14 +32,18 @@ pub(super) struct Handover {
     pub(super) predecessor: Option<Predecessor>,
 }
 
-/// One group's log before and after the tail.
+/// The logs of all existing groups before and after the tail.
 pub(super) struct GroupHandover {
-    pub(super) log: Arc<PublishedLog>,
-    /// The version at the sealed length, combined with the newest hard state. It is the same object
-    /// as `newest` if the group did not write in the tail.
-    pub(super) at_seal: Arc<Version>,
-    pub(super) newest: Arc<Version>,
+    logs: Logs,
+    /// The version of each of `logs`.
+    newest: Vec<Arc<Version>>,
+    /// For the groups that wrote in the tail, the version at the sealed length, combined with the
+    /// newest hard state.
+    reverted: BTreeMap<GroupNumber, Arc<Version>>,
 }
+
+/// A group's log, its version at the sealed length, and its newest version.
+type Group<'a> = (&'a Arc<PublishedLog>, &'a Arc<Version>, &'a Arc<Version>);
 
 impl Handover {
     /// A handover that seals `old` at the given point.
@@ -52,63 +61,80 @@ impl Handover {
     pub(super) fn tail_len(&self) -> u64 {
         self.tail.iter().map(TailBatch::len).sum()
     }
-
-    /// The versions of all existing groups, in order of their numbers.
-    pub(super) fn versions(&self, writer: &Writer) -> Vec<GroupHandover> {
-        let mut in_tail: BTreeMap<_, Vec<&Undo>> = BTreeMap::new();
-        for record in writer.tail.records_after(self.sealed_at.seq) {
-            in_tail.entry(record.number).or_default().push(&record.undo);
-        }
-        let versions = |log: &Arc<PublishedLog>| {
-            let newest = log.version();
-            let at_seal = in_tail.get(&log.number).map(|records| {
-                let mut at_seal = Undo::revert(records, &newest);
-                at_seal.state.copy_losses_from(&newest.state);
-                GroupHardState::of(&newest.state).copy_to(&mut at_seal.state);
-                Arc::new(at_seal)
-            });
-            let at_seal = at_seal.unwrap_or_else(|| Arc::clone(&newest));
-            GroupHandover { log: Arc::clone(log), at_seal, newest }
-        };
-        writer.groups.logs().iter().map(versions).collect()
-    }
 }
 
 impl GroupHandover {
-    pub(super) fn wrote_in_tail(&self) -> bool {
-        !Arc::ptr_eq(&self.at_seal, &self.newest)
+    /// Takes each group that has written since the batch `seq` back to that batch.
+    pub(super) fn new(writer: &Writer, seq: u64) -> Self {
+        let mut in_tail: BTreeMap<_, Vec<&Undo>> = BTreeMap::new();
+        for record in writer.tail.records_after(seq) {
+            in_tail.entry(record.number).or_default().push(&record.undo);
+        }
+        let revert = |(number, records): (_, Vec<_>)| {
+            let newest = writer.groups.log(number)?.version();
+            let mut at_seal = Undo::revert(&records, &newest);
+            at_seal.state.copy_losses_from(&newest.state);
+            GroupHardState::of(&newest.state).copy_to(&mut at_seal.state);
+            Some((number, Arc::new(at_seal)))
+        };
+        let logs = Arc::clone(writer.groups.logs());
+        let newest = logs.iter().map(|log| log.version()).collect();
+        Self { logs, newest, reverted: in_tail.into_iter().filter_map(revert).collect() }
+    }
+
+    fn groups(&self) -> impl Iterator<Item = Group<'_>> {
+        let groups = self.logs.iter().zip(&self.newest);
+        groups.map(|(log, newest)| (log, self.reverted.get(&log.number).unwrap_or(newest), newest))
+    }
+
+    /// The rows of State, which are those at the sealed length.
+    pub(super) fn rows_at_seal(&self) -> impl Iterator<Item = StateRow<&LogState>> {
+        self.groups().map(|(log, at_seal, _)| state_row(log, at_seal))
+    }
+
+    /// The rows after the tail, for the first marker.
+    pub(super) fn newest_rows(&self) -> impl Iterator<Item = StateRow<&LogState>> {
+        self.groups().map(|(log, _, newest)| state_row(log, newest))
+    }
+
+    /// The versions at the sealed length of the groups that have to leave the segment `old`, and of
+    /// group 0. After an open, that is all groups.
+    pub(super) fn users_of(&self, old: &Arc<Segment>) -> GroupVersions {
+        let is_user = |(log, _, newest): &Group<'_>| {
+            log.number == 0 || newest.is_active(old) || !old.created_by_process
+        };
+        let users = self.groups().filter(is_user);
+        users.map(|(log, at_seal, _)| (Arc::clone(log), Arc::clone(at_seal))).collect()
     }
 }
 
 /// A group's State as of `version`.
-pub(super) fn state_row<'a>(log: &PublishedLog, version: &'a Version) -> StateRow<&'a LogState> {
+fn state_row<'a>(log: &PublishedLog, version: &'a Version) -> StateRow<&'a LogState> {
     let PublishedLog { number, key, corruption, .. } = *log;
     StateRow { number, key, last_write_seq: version.seq, corruption, state: &version.state }
 }
 
-/// Indexes the tail that was `copied` to `successor`. Adds it to `tail`, and returns the new
+/// Indexes the tail that was `copied` to `successor`. Adds it to `tail`, and publishes the new
 /// version of each group that wrote in it. `oldest` is the oldest segment that is kept.
-pub(super) fn replay_tail<'a>(
-    groups: &'a [GroupHandover],
+pub(super) fn replay_tail(
+    groups: &GroupHandover,
     (successor, copied): (&Arc<Segment>, &[TailBatch]),
     tail: &mut Tail,
     oldest: SegmentId,
-) -> Vec<(&'a PublishedLog, Version)> {
-    let writers = groups.iter().filter(|group| group.wrote_in_tail());
-    let start = |group: &'a GroupHandover| {
-        let mut version = Version::clone(&group.at_seal);
+) {
+    let mut replayed = BTreeMap::new();
+    for (log, at_seal, newest) in groups.groups().filter(|(_, old, new)| !Arc::ptr_eq(old, new)) {
+        let mut version = Version::clone(at_seal);
         version.rotate(successor);
-        (group.log.number, (group, version))
-    };
-    let mut replayed: BTreeMap<_, _> = writers.map(start).collect();
+        replayed.insert(log.number, (log, newest, version));
+    }
     for batch @ &TailBatch { offset, seq, .. } in copied {
         tail.push(*batch);
         successor.header.format.for_each_change(&batch.bytes(successor), |number, change| {
             // Groups that have since been removed are skipped.
-            let Some((group, version)) = replayed.get_mut(&number) else { return };
+            let Some((log, _, version)) = replayed.get_mut(&number) else { return };
             // For a corrupt group, only rewritten entries are replayed.
-            let is_corrupt =
-                group.log.corruption.is_some_and(|corruption| corruption.is_permanent());
+            let is_corrupt = log.corruption.is_some_and(|corruption| corruption.is_permanent());
             if !is_corrupt || matches!(change, ReplayedChange::Rewrite(_)) {
                 let after = version.after_copy(&change, seq, offset);
                 let before = std::mem::replace(version, after);
@@ -117,14 +143,13 @@ pub(super) fn replay_tail<'a>(
         });
     }
     // Only the entries' locations change, so keep the newest state.
-    let versions = replayed.into_values().map(|(group, mut version)| {
-        if group.log.corruption.is_some() {
+    for (log, newest, mut version) in replayed.into_values() {
+        if log.corruption.is_some() {
             // An open may find a group corrupt after it has applied the tail. The replay above then
             // skips the trims and truncations that have already released segments.
-            version.index.trim(group.newest.state.first);
+            version.index.trim(newest.state.first);
             version.index.release_before(&mut SegmentRelease::before(oldest));
         }
-        (&*group.log, Version { state: group.newest.state.clone(), ..version })
-    });
-    versions.collect()
+        log.publish(Arc::new(Version { state: newest.state.clone(), ..version }));
+    }
 }
