@@ -38,6 +38,10 @@ impl WriteBuffer {
         self.bytes.is_empty()
     }
 
+    pub(crate) const fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// The file offset of the first buffered byte, if there is one.
     pub(crate) fn start(&self) -> Option<u64> {
         (!self.is_empty()).then_some(self.from)

@@ -4,7 +4,7 @@
 //! module refers to the other. `write` holds the locks and creates the files.
 //!
 //! Each write ends with a *trailer*, which the next write overwrites: a zeroed batch header and, in
-//! a recycled file, an end mark. Zeros follow to the end of the page.
+//! a recycled file, an end mark. Zeros follow to the end of the page, unless that was never written.
 //!
 //! INVARIANT: after a failed write or sync, the active segment receives no new batch.
 
@@ -368,7 +368,7 @@ impl Stream {
             bytes.extend(&mark);
         }
         let keep = syncing && !self.options.write_through && self.buffer.accepts(bytes.len());
-        let padded_len = padded_len(segment, bytes.len(), offset);
+        let padded_len = self.padded_len(bytes.len(), offset);
         // Pad small writes in the write buffer, because the batch's own allocation has no room.
         let needs_buffer = padded_len > bytes.len() || !self.buffer.is_empty();
         if keep || bytes.len() < LARGE_BATCH_LEN && needs_buffer {
@@ -395,8 +395,9 @@ impl Stream {
             self.buffer.clear();
         }
         let segment = self.chain.last().expect("a chain has a last segment");
+        let padded_len = self.buffer.start().map_or(0, |at| self.padded_len(self.buffer.len(), at));
         let written = self.buffer.flush(|bytes, Range { start, .. }| {
-            bytes.resize(padded_len(segment, bytes.len(), start), 0);
+            bytes.resize(padded_len, 0);
             let _io = self.pending_io.begin(IoSlot::Writer);
             segment.write(&[bytes], start)
         });
@@ -480,17 +481,19 @@ impl Stream {
     pub(crate) fn remove_replaced(&mut self, replaced: SegmentId) {
         self.chain.retain(|segment| segment.id() != replaced);
     }
-}
 
-/// The length of a write of `len` bytes at `offset`. The first write to a page is padded to its end:
-/// otherwise the kernel would read an uncached page first, and zeros must follow an end mark.
-#[inline(always)]
-fn padded_len(segment: &Segment, len: usize, offset: u64) -> usize {
-    let end = offset + len as u64;
-    if end <= offset.next_multiple_of(PAGE) {
-        return len;
+    /// The length of a write of `len` bytes at `offset`. The first write to a page with earlier
+    /// contents is padded to its end: otherwise the kernel would read an uncached page first, and
+    /// zeros must follow an end mark.
+    #[inline(always)]
+    fn padded_len(&self, len: usize, offset: u64) -> usize {
+        let (segment, end) = (self.active(), offset + len as u64);
+        if end <= offset.next_multiple_of(PAGE) || !segment.header.recycled && !self.fills_active(0)
+        {
+            return len;
+        }
+        // Zero-filling can stop within a page of a new file.
+        let padded = end.next_multiple_of(PAGE).min(segment.preallocated_len()).max(end);
+        usize::try_from(padded - offset).expect("within a segment")
     }
-    // Zero-filling can stop within a page of a new file.
-    let padded = end.next_multiple_of(PAGE).min(segment.preallocated_len()).max(end);
-    usize::try_from(padded - offset).expect("within a segment")
 }

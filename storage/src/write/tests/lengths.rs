@@ -112,3 +112,29 @@ fn only_many_groups_on_a_fast_disk_skip_the_zeros_for_syncs_of_24_kib() {
         assert!(!stream.fills_active(96 << 10));
     }
 }
+
+#[test]
+fn only_the_first_write_to_a_page_with_earlier_contents_is_padded() {
+    for syncs in [true, false] {
+        let fs = SimFs::new(1);
+        let options = Options::new().segment_size(8 << 20).background(false);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        let mut append = |count| {
+            for _ in 0..count {
+                log.append_commands(1, [vec![7; 1000]]).unwrap();
+                // Only a log with short syncs zero-fills its file.
+                syncs.then(|| log.sync().unwrap());
+            }
+        };
+        append(200);
+        fs.record_steps();
+        append(40);
+        let writes = fs.steps().into_iter().filter(|step| step.call == Call::Write);
+        let padded: Vec<_> = writes.filter(|step| (1200..8192).contains(&step.len)).collect();
+        assert!(padded.iter().all(|step| (step.offset + step.len).is_multiple_of(4096)));
+        assert!(
+            if syncs { (8..=12).contains(&padded.len()) } else { padded.is_empty() },
+            "{padded:?}"
+        );
+    }
+}
