@@ -6,8 +6,9 @@
 use std::convert::Infallible;
 
 use crate::{
-    batch::{Op, Slot, SnapshotMark, lone::LoneEntry, one_or_many::OneOrMany},
+    batch::{Op, Slot, SnapshotMark, groups::GroupNumber, lone::LoneEntry, one_or_many::OneOrMany},
     entry::{Entry, EntryId, Index},
+    envelope::Mode,
     hard_state::HardState,
 };
 
@@ -25,6 +26,17 @@ pub(crate) struct AppendedRun {
 impl AppendedRun {
     pub(crate) const fn new(first: EntryId, count: u64, bytes: u64) -> Self {
         Self { first, count, bytes, lone: None }
+    }
+
+    /// Whether this run of the group `number` may be a [lone entry](super::lone).
+    ///
+    /// Group 0 has the location cache instead. An envelope is not lone either, because decoding it
+    /// needs a second checksum.
+    #[inline(always)]
+    pub(super) fn can_be_lone(&self, mode: Mode, number: GroupNumber, sections_len: u32) -> bool {
+        /// With shorter sections, one read returns both the header and the payload.
+        const SECTIONS_LEN_MIN: u32 = 256;
+        self.count == 1 && mode == Mode::Plain && number != 0 && sections_len >= SECTIONS_LEN_MIN
     }
 
     pub(crate) fn last(&self) -> EntryId {

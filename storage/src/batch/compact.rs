@@ -14,7 +14,9 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use super::{
     Class, SECTION_HEADER_LEN,
     groups::GroupNumber,
-    kind, section_field,
+    kind,
+    places::Places,
+    section_field,
     section_writer::{SectionWriter, slot_words},
     slot_patch::SlotPatch,
 };
@@ -110,6 +112,7 @@ pub(super) fn push_ordinary(
 pub(super) struct CompactWriter {
     pub(super) sections: Vec<u8>,
     pub(super) values: Vec<u8>,
+    pub(super) places: Places,
     /// That of the next section, and that of the last one.
     owner: Owner,
     previous: Option<Owner>,
@@ -125,6 +128,7 @@ impl CompactWriter {
         Self {
             sections: Vec::with_capacity(sections_len + FIELDS_LEN_MAX),
             values: Vec::with_capacity(values_len),
+            places: Places::default(),
             owner: Owner { number: 0, link: 0 },
             previous: None,
             has_entries: false,
@@ -174,6 +178,9 @@ impl CompactWriter {
     fn push(&mut self, kind: u16, words: impl Iterator<Item = u64> + Clone, table_len: usize) {
         debug_assert!(is_packable(kind), "a section of kind {kind} has no compact form");
         let owner = Some(self.owner).filter(|&it| self.previous.replace(it) != Some(it));
+        if let Some(Owner { number, .. }) = owner {
+            self.places.push_link(self.sections.len() + 1 + varint_len(number.into()));
+        }
         self.has_entries |= kind == kind::ENTRIES;
         let len = words.clone().map(varint_len).sum::<usize>() + table_len;
         push_fields(
@@ -232,6 +239,11 @@ impl SectionWriter for CompactWriter {
     #[inline(always)]
     fn buf(&mut self) -> &mut Vec<u8> {
         &mut self.sections
+    }
+
+    #[inline(always)]
+    fn places(&mut self) -> &mut Places {
+        &mut self.places
     }
 }
 

@@ -10,7 +10,9 @@ use super::{
     header_field, kind, magic_at,
     pack::{Unpacked, is_too_short},
     packed::{PACKED_PREFIX_LEN, SourceBlock},
-    pad8, padded_end, section_field,
+    pad8, padded_end,
+    places::Places,
+    section_field,
     section_writer::{SectionWriter, WITHIN_LIMIT, mark_words, pair, slot_words},
     vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload, spare_capacity},
 };
@@ -119,9 +121,7 @@ pub(super) fn encode_parts(
         });
     }
     let mut out = Encoder::with_capacity(len - referenced_len + spare_capacity(len));
-    for part in parts {
-        part.write_sections(&mut out);
-    }
+    write_sections(parts, &mut out);
     let batch = out.finish_with(|out| {
         parts.for_each_body(&mut |body| match body {
             Body::Payload(payload) => out.payload(payload),
@@ -131,6 +131,14 @@ pub(super) fn encode_parts(
     });
     debug_assert_eq!(batch.len(), len, "the length that was checked against the limit is wrong");
     Ok(batch)
+}
+
+#[inline(always)]
+fn write_sections(parts: &[impl Part], out: &mut impl SectionWriter) {
+    for part in parts {
+        part.write_sections(out);
+        out.places().part += 1;
+    }
 }
 
 #[inline(never)]
@@ -156,7 +164,7 @@ fn pack(parts: &[impl Part], len: usize, compressor: &BlockCompressor) -> Option
         Body::BlockStart(source) => unpacked.block_starts.push((unpacked.payloads.len(), source)),
     });
     unpacked.pack(compressor, |out| {
-        parts.iter().for_each(|part| part.write_sections(out));
+        write_sections(parts, out);
         Some(())
     })
 }
@@ -293,6 +301,7 @@ pub(super) struct Encoder {
     buf: Vec<u8>,
     /// The group number for the following sections. It is always 0 in a single log.
     pub(super) group: u32,
+    places: Places,
 }
 
 impl Encoder {
@@ -300,7 +309,7 @@ impl Encoder {
     pub(super) fn with_capacity(len: usize) -> Self {
         let mut buf = Vec::with_capacity(len);
         buf.resize(BATCH_HEADER_LEN, 0);
-        Self { buf, group: 0 }
+        Self { buf, group: 0, places: Places::default() }
     }
 
     /// Appends `bodies` and the padding, and stores the lengths in the header.
@@ -313,6 +322,8 @@ impl Encoder {
         debug_assert_eq!(self.sections_end(), self.buf.len(), "a section has the wrong length");
         let mut out = EncodedBatch::from(self.buf);
         let end = out.len();
+        out.places = self.places;
+        out.places.starts = (0, end);
         add_bodies(&mut out);
         let sections = end - BATCH_HEADER_LEN;
         let body = out.len() - end;
@@ -394,12 +405,19 @@ impl SectionWriter for Encoder {
 
     #[inline(always)]
     fn words<const N: usize>(&mut self, kind: u16, words: [u64; N], tail_len: usize) {
+        self.places.push_link(self.buf.len() + section_field::LINK.start);
         self.section(kind, 8 * N + tail_len);
         self.u64s(words);
     }
 
     fn meta(&mut self, key: u64, class: Class, value: &[u8]) {
         self.words(kind::META, slot_words(key, class, value), 0);
+        self.places.body_len += value.len();
+    }
+
+    #[inline(always)]
+    fn places(&mut self) -> &mut Places {
+        &mut self.places
     }
 
     #[inline(always)]

@@ -58,11 +58,13 @@ pub(crate) struct SharedState {
 pub(crate) fn state_bytes_of(state: &LogState) -> u64 {
     /// The State section; the marker's list item, Create and HardState; and the share of headers.
     const FIXED: u64 = 184 + 8 + 32 + 48 + 8;
-    let slot = |slot: &Slot| {
-        let in_marker = if slot.class == Class::Promise { 40 + slot.value.len() } else { 0 };
-        (24 + slot.value.len() + in_marker) as u64
-    };
-    FIXED + state.slots.values().map(slot).sum::<u64>()
+    FIXED + state.slots.values().map(slot_bytes_of).sum::<u64>()
+}
+
+/// A slot's share of [`state_bytes_of`].
+pub(crate) fn slot_bytes_of(slot: &Slot) -> u64 {
+    let in_marker = if slot.class == Class::Promise { 40 + slot.value.len() } else { 0 };
+    (24 + slot.value.len() + in_marker) as u64
 }
 
 /// Returns the distance between two sequence numbers as links and markers store it, saturating at

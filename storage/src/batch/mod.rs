@@ -47,6 +47,7 @@ pub(crate) mod mend;
 pub(crate) mod one_or_many;
 mod pack;
 pub(crate) mod packed;
+mod places;
 pub(crate) mod replaced;
 mod section_writer;
 mod sections;
@@ -58,6 +59,7 @@ pub(crate) mod stored;
 pub(crate) mod vectored;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 pub(crate) use decode::{
     BatchHeader, DecodeError, EntryRun, Section, is_rewrite, is_state, is_zero,
@@ -74,11 +76,7 @@ pub(crate) use sections::{
 pub(crate) use tests::encode;
 pub(crate) use vectored::LARGE_BATCH_LEN;
 
-use self::{
-    lists::{EntryList, OpList},
-    slot_value::SlotValue,
-    stored::StoredEntries,
-};
+use self::{lists::EntryList, slot_value::SlotValue, stored::StoredEntries};
 use crate::{
     entry::{Entry, EntryId, Index},
     hard_state::HardState,
@@ -249,7 +247,8 @@ pub(crate) enum Op<'a> {
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    pub(crate) ops: OpList,
+    /// The usual Ready needs no allocation: a truncation, entries, and a hard state or a slot.
+    pub(crate) ops: SmallVec<Op<'static>, 3>,
 }
 
 impl Batch {
@@ -328,24 +327,15 @@ impl Batch {
 
     /// Sets a metadata slot. A log has at most 16 slots of at most 4096 bytes each.
     pub fn save_meta(&mut self, key: u64, class: Class, value: impl Into<Bytes>) -> &mut Self {
-        let value = value.into();
-        if value.len() > META_LEN_MAX {
-            // Writing the batch fails, so a copy would be wasted.
-            return self.push(Op::Meta { key, class, value: value.into() });
-        }
-        // The log keeps the value, which must not keep a larger buffer of the caller alive.
-        self.save_meta_from_slice(key, class, &value)
+        self.save_meta_from_slice(key, class, &value.into())
     }
 
     /// Like [`Self::save_meta`], for a borrowed value. A short one needs no allocation.
     #[inline]
     pub fn save_meta_from_slice(&mut self, key: u64, class: Class, value: &[u8]) -> &mut Self {
-        // To move a value that was just copied would stall the processor, so it is set in place.
-        self.ops.push(Op::Meta { key, class, value: SlotValue::EMPTY });
-        if let Some(Op::Meta { value: saved, .. }) = self.ops.last_mut() {
-            saved.fill(value);
-        }
-        self
+        // One byte too many is enough for the write to fail.
+        let value = SlotValue::copy_of(&value[..value.len().min(META_LEN_MAX + 1)]);
+        self.push(Op::Meta { key, class, value })
     }
 
     /// Records a snapshot as the current one. Its file must already be committed. Writing the batch

@@ -100,7 +100,7 @@ impl Unpacked<'_> {
 
         let mut compact = CompactWriter::new(self.sections_len, self.values_len);
         write(&mut compact)?;
-        let CompactWriter { sections, values, .. } = &compact;
+        let CompactWriter { sections, values, mut places, .. } = compact;
         let values_len = values.len();
         let metadata_len = table.len() * BLOCK_ROW_LEN + sections.len();
         let len =
@@ -110,11 +110,13 @@ impl Unpacked<'_> {
         metadata.extend_from_slice(&narrow(values_len).to_le_bytes());
         metadata.extend_from_slice(&narrow(table.len()).to_le_bytes());
         write_table(table, &compressed, &mut metadata);
-        metadata.extend_from_slice(sections);
+        places.starts = (metadata.len(), metadata.len() + sections.len() + values_len);
+        metadata.extend_from_slice(&sections);
         let sections_len = metadata.len() - BATCH_HEADER_LEN;
 
         let mut out = EncodedBatch::from(metadata);
-        out.extend(values);
+        out.places = places;
+        out.extend(&values);
         for block in blocks {
             match block.compressed {
                 Some(range) => out.extend(&compressed[range]),

@@ -59,12 +59,6 @@ impl<'a> Packed<'a> {
     }
 }
 
-/// Whether `batch` starts with the header and the sections of a packed batch.
-#[inline]
-pub(crate) fn is_packed(batch: &[u8]) -> bool {
-    Packed::of(batch).is_some()
-}
-
 /// The block table of a batch. It is empty if the payloads are stored as they are.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Blocks<'a> {

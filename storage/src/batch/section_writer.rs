@@ -4,6 +4,7 @@ use super::{
     Class, Op, SnapshotMark, crc,
     groups::{GroupNumber, NewGroup},
     kind,
+    places::Places,
     stored::{Lost, StoredEntries},
 };
 use crate::{
@@ -26,7 +27,7 @@ pub(super) fn slot_words(key: u64, class: Class, value: &[u8]) -> [u64; 3] {
 }
 
 #[inline(always)]
-fn narrow(len: usize) -> u32 {
+pub(super) fn narrow(len: usize) -> u32 {
     u32::try_from(len).expect(WITHIN_LIMIT)
 }
 
@@ -48,6 +49,8 @@ pub(super) trait SectionWriter {
 
     /// The sections so far.
     fn buf(&mut self) -> &mut Vec<u8>;
+
+    fn places(&mut self) -> &mut Places;
 
     // Inlined because it is on the path of every append.
     #[inline(always)]
@@ -99,12 +102,13 @@ pub(super) trait SectionWriter {
         };
         let words = [first.index, first.term, first.tag, pair(narrow(run.len()), codec)];
         self.words(kind, words, (8 + mode.checksum_len()) * run.len());
-        let mut end = 0;
+        let (mut end, mut crc) = (0, 0);
         for entry in run {
             end += entry.payload.len();
-            let crc = crc::hash(&entry.payload);
+            crc = crc::hash(&entry.payload);
             self.buf().extend_from_slice(&pair(narrow(end), crc).to_le_bytes());
         }
+        self.places().push_run(mode, end, crc);
     }
 
     fn refill(&mut self, entry: &Entry, checksum: &[u8]) {
@@ -112,6 +116,7 @@ pub(super) trait SectionWriter {
         let payload = pair(crc::hash(&entry.payload), narrow(entry.payload.len()));
         self.words(kind::REFILL, [index, term, tag, payload], checksum.len());
         self.buf().extend_from_slice(checksum);
+        self.places().body_len += entry.payload.len();
     }
 
     fn rewrite_lost(&mut self, id: &EntryId, lost: Lost) {

@@ -200,9 +200,6 @@ pub(crate) struct GroupRun<'a> {
 
 impl EntryRun<'_> {
     /// Returns what the index records about this Entries section of the group `number`.
-    ///
-    /// Group 0 has the location cache instead of lone entries. An envelope is not lone either,
-    /// because decoding it needs a second checksum.
     #[inline(always)]
     pub(crate) fn indexed(
         &self,
@@ -210,14 +207,10 @@ impl EntryRun<'_> {
         blocks: Blocks<'_>,
         number: GroupNumber,
     ) -> AppendedRun {
-        /// With shorter sections, one read returns both the header and the payload.
-        const SECTIONS_LEN_MIN: u32 = 256;
-        let is_lone = self.count == 1
-            && self.mode == Mode::Plain
-            && number != 0
-            && header.sections_len >= SECTIONS_LEN_MIN;
+        let run = self.appended();
+        let is_lone = run.can_be_lone(self.mode, number, header.sections_len);
         let lone = if is_lone { LoneEntry::of(self.payload(0), blocks) } else { None };
-        AppendedRun { lone, ..self.appended() }
+        AppendedRun { lone, ..run }
     }
 }
 

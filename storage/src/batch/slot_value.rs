@@ -3,7 +3,7 @@
 //! Some applications replace a short value in every batch of every group. Such a value is stored
 //! inline, because allocating and freeing it would cost more than the rest of the write.
 
-use std::{fmt, ops::Deref};
+use std::{fmt, ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ const INLINE_LEN_MAX: usize = 47;
 #[derive(Clone, Eq)]
 pub(crate) enum SlotValue {
     Inline(InlineValue),
-    Shared(Bytes),
+    Shared(Arc<[u8]>),
 }
 
 /// The value, zeros, and the length in the last byte. The processor copies this in aligned words,
@@ -22,41 +22,33 @@ pub(crate) enum SlotValue {
 pub(crate) struct InlineValue([u8; INLINE_LEN_MAX + 1]);
 
 impl SlotValue {
-    pub(crate) const EMPTY: Self = Self::Inline(InlineValue([0; INLINE_LEN_MAX + 1]));
-
-    #[inline]
-    pub(crate) fn copy_of(value: &[u8]) -> Self {
-        let mut copy = Self::EMPTY;
-        copy.fill(value);
-        copy
-    }
-
-    /// Turns [`Self::EMPTY`] into a copy of `value`.
     #[inline(always)]
-    pub(crate) fn fill(&mut self, value: &[u8]) {
-        debug_assert!(self.is_empty(), "the bytes after an inline value must be zeros");
-        if let Self::Inline(InlineValue([bytes @ .., len])) = self
-            && let Some(used) = bytes.get_mut(..value.len())
-            && let Ok(used_len) = u8::try_from(value.len())
-        {
-            used.copy_from_slice(value);
-            *len = used_len;
-        } else {
-            *self = Self::Shared(Bytes::copy_from_slice(value));
-        }
+    pub(crate) fn copy_of(value: &[u8]) -> Self {
+        let Some(len) = u8::try_from(value.len()).ok().filter(|_| value.len() <= INLINE_LEN_MAX)
+        else {
+            return Self::Shared(value.into());
+        };
+        let mut bytes = [0; INLINE_LEN_MAX + 1];
+        bytes[..value.len()].copy_from_slice(value);
+        bytes[INLINE_LEN_MAX] = len;
+        Self::Inline(InlineValue(bytes))
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
-        match self {
-            Self::Inline(..) => Bytes::copy_from_slice(self),
-            Self::Shared(bytes) => bytes.clone(),
-        }
+        Bytes::copy_from_slice(self)
+    }
+
+    /// Estimates the memory of the value outside of `Self`.
+    pub(crate) fn allocated_len(&self) -> usize {
+        /// The reference counts and the allocator's overhead.
+        const OVERHEAD: usize = 32;
+        if matches!(self, Self::Shared(_)) { OVERHEAD + self.len() } else { 0 }
     }
 }
 
 impl From<Bytes> for SlotValue {
     fn from(value: Bytes) -> Self {
-        if value.len() <= INLINE_LEN_MAX { Self::copy_of(&value) } else { Self::Shared(value) }
+        Self::copy_of(&value)
     }
 }
 

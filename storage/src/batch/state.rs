@@ -48,25 +48,21 @@ impl LogState {
         }
     }
 
-    /// Replaces this state with `newer`, which gets the old slots. It copies less than a swap.
+    /// Returns a copy that has no slots. The changes that are applied to it form an *update*.
     #[inline(always)]
-    pub(crate) fn take_from(&mut self, newer: &mut Self) {
-        self.copy_without_slots(newer);
-        std::mem::swap(&mut self.slots, &mut newer.slots);
+    pub(crate) const fn without_slots(&self) -> Self {
+        Self { slots: Slots::EMPTY, ..*self }
     }
 
-    /// Replaces everything but the slots.
+    /// Takes the slots that `update` has, and all of its other fields.
     #[inline(always)]
-    pub(crate) const fn copy_without_slots(&mut self, other: &Self) {
-        let Self { first, next, prev, last, hard_state, slots: _, mark, maybe_lost, loss } = *other;
-        self.first = first;
-        self.next = next;
-        self.prev = prev;
-        self.last = last;
-        self.hard_state = hard_state;
-        self.mark = mark;
-        self.maybe_lost = maybe_lost;
-        self.loss = loss;
+    pub(crate) fn take_from(&mut self, update: &mut Self) {
+        let Self { first, next, prev, last, hard_state, slots: _, mark, maybe_lost, loss } =
+            *update;
+        (self.first, self.next, self.prev, self.last) = (first, next, prev, last);
+        (self.hard_state, self.mark, self.maybe_lost, self.loss) =
+            (hard_state, mark, maybe_lost, loss);
+        self.slots.take_from(&mut update.slots);
     }
 
     /// Returns whether the log has no entries.
@@ -155,7 +151,7 @@ impl LogState {
                 self.hard_state.commit = self.hard_state.commit.max(covered);
             }
             Change::HardState(hard_state) => self.hard_state = *hard_state,
-            Change::Meta(key, slot) => self.slots.insert_copy(*key, slot),
+            Change::Meta(key, slot) => self.slots.insert(*key, slot.clone()),
             Change::Mark(mark) => self.mark = Some(*mark),
             Change::AcknowledgeLoss => {
                 self.maybe_lost = None;
@@ -192,11 +188,10 @@ impl LogState {
         slots.filter(|(_, slot)| slot.class == Class::Promise)
     }
 
-    /// Returns whether both states have the same term, vote and promise slots.
+    /// Returns whether `update` keeps the term, the vote and the promise slots.
     #[inline(always)]
-    pub(crate) fn has_same_hard_state(&self, other: &Self) -> bool {
-        self.hard_state.same_promise(&other.hard_state)
-            && (self.slots.has_shape_of(&other.slots)
-                || self.promise_slots().eq(other.promise_slots()))
+    pub(crate) fn has_same_hard_state(&self, update: &Self) -> bool {
+        self.hard_state.same_promise(&update.hard_state)
+            && update.promise_slots().all(|(key, slot)| self.slots.get(&key) == Some(slot))
     }
 }

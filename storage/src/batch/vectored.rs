@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::{PAGE, end_mark::END_TRAILER_LEN};
+use super::{PAGE, end_mark::END_TRAILER_LEN, places::Places};
 
 /// A batch of at least this length bypasses the write buffer, and a payload of at least this length
 /// is referenced instead of copied.
@@ -30,15 +30,16 @@ pub(super) fn spare_capacity(len: usize) -> usize {
 #[derive(Debug, Default)]
 pub(crate) struct EncodedBatch {
     /// All bytes except the referenced payloads.
-    copied: Vec<u8>,
+    pub(super) copied: Vec<u8>,
     /// The referenced payloads in order, each with the offset in `copied` at which it belongs.
     referenced: Vec<(usize, Bytes)>,
     len: usize,
+    pub(super) places: Places,
 }
 
 impl From<Vec<u8>> for EncodedBatch {
     fn from(copied: Vec<u8>) -> Self {
-        Self { len: copied.len(), copied, referenced: Vec::new() }
+        Self { len: copied.len(), copied, ..Self::default() }
     }
 }
 

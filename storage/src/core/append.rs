@@ -27,7 +27,7 @@ impl Writer {
     /// # Errors
     /// `Io`, `Full`: the batch may or may not be in the file, and the segment is now unwritable.
     #[inline(always)]
-    pub(crate) fn append(&mut self, batch: NewBatch) -> Result<TailBatch> {
+    pub(crate) fn append(&mut self, batch: NewBatch<'_>) -> Result<TailBatch> {
         let len = batch.bytes.len();
         let std::ops::Range { start: offset, end } = self.stream.append(batch)?;
         let appended = TailBatch { offset, end, seq: self.stream.offsets().seq() };

@@ -11,6 +11,8 @@ pub(crate) mod undo;
 
 use std::{borrow::Cow, ops::Deref, sync::Arc};
 
+use smallvec::SmallVec;
+
 use self::{
     format::ReplayedChange,
     index::{EntryIndex, Level, SegmentIndex},
@@ -19,23 +21,22 @@ use self::{
 pub(crate) use crate::space::SpaceClass;
 use crate::{
     batch::{
-        BatchHeader, Format, GroupRun, GroupSections, Op,
+        Op,
         change::{AppendedRun, Change, Changes, changes_of_ops},
         groups::{
             GroupNumber,
             corruption::GroupCorruption,
-            state_bytes_of,
+            slot_bytes_of, state_bytes_of,
             write::{GroupOps, encode_groups},
         },
         hard_state::GroupHardState,
-        packed::is_packed,
         state::LogState,
         vectored::EncodedBatch,
     },
     cpu::prefetch::prefetch_shared,
-    entry::{INDEX_MAX, Index},
-    envelope::{BlockCompressor, Mode},
-    error::{Error, InvalidBatch, Result},
+    entry::Index,
+    envelope::BlockCompressor,
+    error::Result,
     segment::{Segment, header::BATCH_LEN_MAX},
 };
 
@@ -86,9 +87,8 @@ pub(crate) struct PlannedBatch {
     /// empty, and the writer encodes the marker under its lock.
     pub(crate) marker: Option<Vec<u8>>,
     pub(crate) space_class: SpaceClass,
-    pub(crate) effect: Effect,
-    /// The effects on further groups, if the batch writes to several.
-    pub(crate) others: Vec<Effect>,
+    /// The effect on each group.
+    pub(crate) effects: SmallVec<Effect, 1>,
     /// Bytes by which State and its marker grow or shrink.
     pub(crate) growth: i64,
 }
@@ -100,6 +100,8 @@ pub(crate) struct Effect {
     pub(crate) before: u64,
     /// The batch's changes, apart from those of the hard state and the slots.
     changes: Changes,
+    /// The [update](LogState::without_slots) of the group's state. If it changes the hard state, it has
+    /// all slots, for the marker.
     pub(crate) after: LogState,
     /// Whether the batch changes the term, the vote or a `Class::Promise` slot.
     pub(crate) changes_hard_state: bool,
@@ -112,26 +114,10 @@ impl Effect {
         self.changes_hard_state || part.created.is_some() || part.is_destroyed
     }
 
-    const EMPTY: Self = Self {
-        before: 0,
-        changes: Changes::Many(Vec::new()),
-        after: LogState::new(0),
-        changes_hard_state: false,
-    };
-
-    /// Turns [`Self::EMPTY`] into [`Self::none`].
-    #[inline(always)]
-    fn start_from(&mut self, before: &Version) -> &mut Self {
-        self.before = before.seq;
-        self.after.copy_without_slots(&before.state);
-        self.after.slots = before.state.slots.clone();
-        self
-    }
-
     /// The effect of no operations.
     #[inline(always)]
     fn none(before: &Version) -> Self {
-        let after = before.state.clone();
+        let after = before.state.without_slots();
         Self { before: before.seq, changes: Changes::default(), after, changes_hard_state: false }
     }
 
@@ -140,8 +126,10 @@ impl Effect {
     #[inline(always)]
     fn plan(&mut self, before: &Version, ops: &[Op<'_>]) -> Result<SpaceClass> {
         plan_ops(before, ops, self)?;
-        self.changes_hard_state = !self.after.has_same_hard_state(&before.state);
+        self.changes_hard_state = !before.state.has_same_hard_state(&self.after);
         if self.changes_hard_state {
+            let mut set = std::mem::replace(&mut self.after.slots, before.state.slots.clone());
+            self.after.slots.take_from(&mut set);
             rules::check_promises(&before.state, &self.after)?;
         }
         let has_payload = |op: &Op<'_>| {
@@ -151,16 +139,6 @@ impl Effect {
             return Ok(SpaceClass::Entries);
         }
         Ok(before.class_without_entries(&self.after))
-    }
-
-    /// Whether planning has checked the range of every index in the changes.
-    fn has_checked_indexes(&self) -> bool {
-        let is_checked = |change: &Change| match change {
-            Change::Entries(_) => true,
-            Change::Trim(first, _) => *first < self.after.next && self.after.next <= INDEX_MAX,
-            _ => false,
-        };
-        self.changes.iter().all(is_checked)
     }
 
     /// Whether the batch appends one run of entries to the group, and changes at most its hard state
@@ -176,7 +154,7 @@ impl Effect {
             Change::Entries(run) => before.index.continues_last_run(run.first),
             Change::Trim(to, _) => *to < before.state.next && before.index.trims_only_spans(*to),
             _ => false,
-        })
+        }) && self.after.slots.keys().all(|key| before.state.slots.get(key).is_some())
     }
 
     /// The stored length of the payloads that the batch appends to the group.
@@ -193,131 +171,109 @@ impl Effect {
 }
 
 impl PlannedBatch {
-    /// Whether the batch is a plain append to each of its groups, and adds none. Planning has fully
-    /// validated such a batch.
+    /// A batch that has yet to be planned. It is too large to be moved for each write.
+    #[inline(always)]
+    pub(crate) fn new() -> Self {
+        let (bytes, effects) = (EncodedBatch::default(), SmallVec::new());
+        Self { bytes, marker: None, space_class: SpaceClass::Vote, effects, growth: 0 }
+    }
+
+    /// Whether the batch is a plain append to each of its groups, and adds none.
     #[inline(always)]
     pub(crate) fn is_plain_append(&self) -> bool {
-        self.growth == 0 && self.effects().all(Effect::is_plain_append)
+        self.growth == 0 && self.effects.iter().all(Effect::is_plain_append)
     }
 
-    /// Rejects a batch that the reader could not decode.
-    pub(crate) fn validate(&mut self, format: Format, mode: Mode) -> Result<()> {
-        if self.growth == 0 && self.effects().all(Effect::has_checked_indexes) {
-            debug_assert!(format.is_decodable(mode, self.bytes.prefix_mut()), "a wrong shortcut");
-            return Ok(());
-        }
-        if format.is_decodable(mode, self.bytes.prefix_mut()) {
-            return Ok(());
-        }
-        // Planning has checked everything except the range of indexes.
-        Err(Error::Invalid(InvalidBatch::IndexSpace))
-    }
-
-    /// Completes each appended run with what a replay of the encoded batch will find.
-    #[inline(never)]
-    fn locate_runs(&mut self) {
-        let bytes = &*self.bytes.prefix_mut();
-        let header = BatchHeader::peek_any(bytes).expect("a batch has a header");
-        let mut sections = GroupSections::of(&header, bytes);
-        let blocks = sections.blocks();
-        for effect in std::iter::once(&mut self.effect).chain(&mut *self.others) {
-            for change in effect.changes.iter_mut() {
-                let Change::Entries(planned) = change else { continue };
-                // `validate` rejects a batch that cannot be decoded.
-                let Ok(Some(GroupRun { number, run, .. })) = sections.next_run() else { return };
-                let is_same = (run.first, u64::from(run.count)) == (planned.first, planned.count);
-                assert!(is_same, "the batch was planned with {planned:?}, but has another run");
-                *planned = run.indexed(&header, blocks, number);
+    /// Validates and encodes one batch, in place of any earlier plan. `versions` yields the current
+    /// version of each part's group.
+    ///
+    /// # Errors
+    /// `Invalid` or `HardState` if any operation is not allowed in its group's version. `TooLarge` if
+    /// the batch exceeds `max` bytes.
+    // Inlined because every append calls this. An append to one group allocates only the bytes.
+    #[inline(always)]
+    pub(crate) fn plan(
+        &mut self,
+        parts: &[GroupOps<'_>],
+        versions: impl IntoIterator<Item: Deref<Target = Arc<Version>>>,
+        (max, compressor): (u64, Option<&BlockCompressor>),
+    ) -> Result<()> {
+        (self.marker, self.space_class, self.growth) = (None, SpaceClass::Vote, 0);
+        self.effects.clear();
+        self.effects.reserve_exact(parts.len());
+        let mut with_trims = Vec::new();
+        for (at, (part, before)) in parts.iter().zip(versions).enumerate() {
+            let ops = resolve_trims(part.ops, &before)?;
+            let effect = self.effects.push_mut(Effect::none(&before));
+            let class = effect.plan(&before, &ops)?;
+            if parts.len() > 1 {
+                before.index.prefetch_for_append();
+            }
+            if effect.needs_marker(part) {
+                self.marker = Some(Vec::new());
+            }
+            let class = if part.is_destroyed { SpaceClass::Reclaim } else { class };
+            self.space_class = self.space_class.max(class);
+            self.growth += state_growth(part, &before.state, &effect.after);
+            if let Cow::Owned(ops) = ops {
+                with_trims.push((at, ops));
             }
         }
+        let mut parts = Cow::Borrowed(parts);
+        for (at, ops) in &with_trims {
+            parts.to_mut()[*at].ops = ops;
+        }
+        self.encode(&parts, max, compressor)
     }
 
-    /// Returns the effect on each group.
-    pub(crate) fn effects(&self) -> impl Iterator<Item = &Effect> {
-        std::iter::once(&self.effect).chain(&*self.others)
-    }
-}
-
-/// Validates and encodes one batch. `versions` yields the current version of each part's group.
-///
-/// # Errors
-/// `Invalid` or `HardState` if any operation is not allowed in its group's version. `TooLarge` if
-/// the batch exceeds `max` bytes.
-// Inlined because every append calls this. An append to one group allocates only the bytes.
-#[inline(always)]
-pub(crate) fn plan_batch(
-    parts: &[GroupOps<'_>],
-    versions: impl IntoIterator<Item: Deref<Target = Arc<Version>>>,
-    max: u64,
-    compressor: Option<&BlockCompressor>,
-) -> Result<PlannedBatch> {
-    let mut first = None;
-    let mut others = Vec::with_capacity(parts.len().saturating_sub(1));
-    let mut with_trims = Vec::new();
-    let mut space_class = SpaceClass::Vote;
-    let mut needs_marker = false;
-    let mut growth = 0;
-    for (at, (part, before)) in parts.iter().zip(versions).enumerate() {
-        let ops = resolve_trims(part.ops, &before)?;
-        let effect = if at == 0 {
-            first.insert(Effect::none(&before))
-        } else {
-            // To fill in an empty effect copies less than to push a complete one.
-            others.push(Effect::EMPTY);
-            others[at - 1].start_from(&before)
-        };
-        let class = effect.plan(&before, &ops)?;
-        if parts.len() > 1 {
-            before.index.prefetch_for_append();
+    /// Encodes the batch, and completes each appended run with what a replay will find.
+    #[inline(always)]
+    fn encode(
+        &mut self,
+        parts: &[GroupOps<'_>],
+        max: u64,
+        compressor: Option<&BlockCompressor>,
+    ) -> Result<()> {
+        self.bytes = encode_groups(parts, max, compressor)?;
+        let mut locate = self.bytes.run_locator();
+        for (part, effect) in parts.iter().zip(&mut self.effects) {
+            for change in effect.changes.iter_mut() {
+                if let Change::Entries(run) = change {
+                    locate(part.number, run);
+                }
+            }
         }
-        needs_marker |= effect.needs_marker(part);
-        space_class = space_class.max(if part.is_destroyed { SpaceClass::Reclaim } else { class });
-        growth += state_growth(part, &before.state, &effect.after);
-        if let Cow::Owned(ops) = ops {
-            with_trims.push((at, ops));
-        }
+        Ok(())
     }
-    let mut parts = Cow::Borrowed(parts);
-    for (at, ops) in with_trims.iter() {
-        parts.to_mut()[*at].ops = ops;
-    }
-    let bytes = encode_groups(&parts, max, compressor)?;
-    let marker = needs_marker.then(Vec::new);
-    let effect = first.expect("a batch writes to at least one group");
-    let mut batch = PlannedBatch { bytes, marker, space_class, effect, others, growth };
-    if parts.len() > 1 || compressor.is_some() && is_packed(batch.bytes.prefix_mut()) {
-        batch.locate_runs();
-    }
-    Ok(batch)
 }
 
 /// Encodes a batch that truncates a group's entries and appends them again. Unlike a caller's batch,
 /// it may truncate committed entries.
 ///
 /// # Errors
-/// As [`plan_batch`].
+/// As [`PlannedBatch::plan`].
 pub(crate) fn plan_relocation(part: &GroupOps<'_>, before: &Version) -> Result<PlannedBatch> {
     let changes = changes_of_ops(part.ops);
     let after = plan(before, &changes)?;
-    let effect = Effect { before: before.seq, changes, after, changes_hard_state: false };
+    let mut batch = PlannedBatch { space_class: SpaceClass::Rewrite, ..PlannedBatch::new() };
+    batch.effects.push(Effect { before: before.seq, changes, after, changes_hard_state: false });
     let compressor = before.index.active_header().encoding.compressor_for_copies();
-    let bytes = encode_groups(std::slice::from_ref(part), BATCH_LEN_MAX, compressor.as_ref())?;
-    let space_class = SpaceClass::Rewrite;
-    let mut batch =
-        PlannedBatch { bytes, marker: None, space_class, effect, others: Vec::new(), growth: 0 };
-    batch.locate_runs();
+    batch.encode(std::slice::from_ref(part), BATCH_LEN_MAX, compressor.as_ref())?;
     Ok(batch)
 }
 
 /// The bytes by which `part` makes State and its marker grow.
 #[inline(always)]
-fn state_growth(part: &GroupOps<'_>, before: &LogState, after: &LogState) -> i64 {
-    if part.created.is_none() && !part.is_destroyed && before.slots.has_shape_of(&after.slots) {
-        return 0;
+fn state_growth(part: &GroupOps<'_>, before: &LogState, update: &LogState) -> i64 {
+    let bytes_of = |slot| slot_bytes_of(slot).cast_signed();
+    let growth = |(key, slot)| bytes_of(slot) - before.slots.get(key).map_or(0, bytes_of);
+    let growth = update.slots.iter().map(growth).sum();
+    match (part.created.is_some(), part.is_destroyed) {
+        (false, false) => growth,
+        (true, false) => growth + state_bytes_of(before).cast_signed(),
+        (false, true) => -state_bytes_of(before).cast_signed(),
+        (true, true) => 0,
     }
-    let before = if part.created.is_some() { 0 } else { state_bytes_of(before) };
-    let after = if part.is_destroyed { 0 } else { state_bytes_of(after) };
-    after.cast_signed() - before.cast_signed()
 }
 
 impl Version {
@@ -444,9 +400,9 @@ impl Version {
             self.index.append(run, offset);
             self.state.apply(appended, None);
         } else {
-            let after = plan(self, changes)?;
+            let mut update = plan(self, changes)?;
             index_changes(&mut self.index, &self.state, changes, offset);
-            self.state = after;
+            self.state.take_from(&mut update);
         }
         self.seq = seq;
         Ok(())

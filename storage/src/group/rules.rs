@@ -12,6 +12,7 @@ use crate::{
         META_LEN_MAX, META_SLOTS_MAX, Op, Slot,
         change::{AppendedRun, Change, try_for_each_change},
         one_or_many::OneOrMany,
+        slots::Slots,
         state::LogState,
     },
     entry::{EntryId, INDEX_MAX, Index, Term},
@@ -29,12 +30,12 @@ enum Source {
     Log,
 }
 
-/// Returns the state that results from applying the log's own `changes` to `before`.
+/// Returns the [update](LogState::without_slots) that the log's own `changes` make to `before`.
 ///
 /// # Errors
 /// The error for the first invalid change.
 pub(super) fn plan(before: &Version, changes: &[Change]) -> Result<LogState> {
-    let mut state = before.state.clone();
+    let mut state = before.state.without_slots();
     let mut planner = Planner::new(&mut state, before, Source::Log);
     for change in changes {
         planner.change(change)?;
@@ -62,7 +63,7 @@ pub(super) fn plan_ops(before: &Version, ops: &[Op<'_>], effect: &mut Effect) ->
 }
 
 /// Checks that a log which may have lost a vote gives no new vote and changes no promise slot. It
-/// may still follow a leader into a later term.
+/// may still follow a leader into a later term. `after` has all slots.
 pub(super) fn check_promises(before: &LogState, after: &LogState) -> Result<()> {
     let votes =
         || after.hard_state.vote.is_some() && !after.hard_state.same_promise(&before.hard_state);
@@ -80,13 +81,16 @@ struct Planner<'a> {
     /// Runs appended by this batch, which `entry_index` does not contain yet.
     appended: OneOrMany<AppendedRun>,
     entry_index: &'a EntryIndex,
+    /// The slots before the batch. `state` has those that it sets.
+    old_slots: &'a Slots,
 }
 
 impl<'a> Planner<'a> {
-    /// `state` is a copy of that of `before`.
+    /// `state` is a copy of that of `before`, without its slots.
     #[inline(always)]
     fn new(state: &'a mut LogState, before: &'a Version, source: Source) -> Self {
-        Self { state, source, appended: OneOrMany::default(), entry_index: &before.index }
+        let (entry_index, old_slots) = (&before.index, &before.state.slots);
+        Self { state, source, appended: OneOrMany::default(), entry_index, old_slots }
     }
 
     fn is_strict(&self) -> bool {
@@ -148,6 +152,7 @@ impl<'a> Planner<'a> {
             return invalid(InvalidBatch::OutsideWindow { index: from, first, next });
         }
         self.check_uncommitted(from)?;
+        check_index(from)?;
         if from == next {
             return Ok(self.state.last);
         }
@@ -195,7 +200,8 @@ impl<'a> Planner<'a> {
                 return invalid(InvalidBatch::OutdatedSnapshot { index, current, first });
             }
         }
-        check_same_entry(id, prev)
+        check_same_entry(id, prev)?;
+        check_index(index)
     }
 
     fn reset(&mut self, first: Index, prev: Option<EntryId>) -> Result<()> {
@@ -217,13 +223,15 @@ impl<'a> Planner<'a> {
     }
 
     fn meta(&self, key: u64, slot: &Slot) -> Result<()> {
-        let slots = &self.state.slots;
-        let full = slots.len() >= META_SLOTS_MAX && !slots.contains_key(&key);
+        let Self { state, old_slots, .. } = self;
+        let old = old_slots.get(&key).or_else(|| state.slots.get(&key));
+        let added = || state.slots.keys().filter(|key| old_slots.get(key).is_none()).count();
+        let full = old.is_none() && old_slots.len() + added() >= META_SLOTS_MAX;
         let overhead = self.entry_index.active_header().mode().slot_overhead();
         if full || slot.value.len() > META_LEN_MAX + overhead {
             return invalid(InvalidBatch::Slots);
         }
-        if slots.get(&key).is_some_and(|old| old.class != slot.class) {
+        if old.is_some_and(|old| old.class != slot.class) {
             return invalid(InvalidBatch::SlotClass(key));
         }
         Ok(())
@@ -251,6 +259,11 @@ pub(super) fn can_follow(state: &LogState, run: &AppendedRun) -> Result<()> {
         return invalid(InvalidBatch::IndexSpace);
     }
     Ok(())
+}
+
+/// Refuses an index that no reader accepts. A batch with it would make the directory unreadable.
+fn check_index(index: Index) -> Result<()> {
+    if index > INDEX_MAX { invalid(InvalidBatch::IndexSpace) } else { Ok(()) }
 }
 
 /// Checks that a log which starts after the entry `prev` does not contradict the snapshot `id`.

@@ -35,16 +35,15 @@ pub(crate) struct VersionEnds {
     next: Index,
     last: Option<EntryId>,
     hard_state: HardState,
+    /// The slots that the batch replaced.
     slots: Slots,
-    /// The memory of the slots that the batch replaced.
-    slot_bytes: usize,
     seq: u64,
     index: IndexEnd,
 }
 
 impl Undo {
-    /// Returns the record for applying `effect` to `before`. If the group `has_record` since the last
-    /// point at which the segment could be sealed, it may need no other.
+    /// Returns the record for applying `effect` to `before`. If the group `has_record` of these slots
+    /// since the last point at which the segment could be sealed, it may need no other.
     #[inline(always)]
     pub(crate) fn of(before: &Arc<Version>, effect: &Effect, has_record: bool) -> Option<Self> {
         let Version { state, index, seq } = &**before;
@@ -54,17 +53,23 @@ impl Undo {
         if has_record {
             return None;
         }
+        let replaced = |key: &u64| Some((*key, state.slots.get(key)?.clone()));
         Some(Self::Ends(VersionEnds {
             first: state.first,
             prev: state.prev,
             next: state.next,
             last: state.last,
             hard_state: state.hard_state,
-            slots: state.slots.clone(),
-            slot_bytes: state.slots.bytes_replaced_by(&effect.after.slots),
+            slots: effect.after.slots.keys().filter_map(replaced).collect(),
             seq: *seq,
             index: index.end(),
         }))
+    }
+
+    /// Whether this record restores every slot that `effect` sets.
+    pub(crate) fn has_slots_of(&self, effect: &Effect) -> bool {
+        let Self::Ends(end) = self else { return true };
+        effect.after.slots.keys().all(|key| end.slots.get(key).is_some())
     }
 
     /// Returns the version, if the record holds one.
@@ -81,13 +86,15 @@ impl Undo {
         // Between the first record and this version, only the ends of the log have moved.
         let later = records.iter().find_map(|record| record.version()).unwrap_or(newest);
         let mut version = Version::clone(later);
-        if let Some(Self::Ends(end)) = records.first() {
+        let count = records.iter().take_while(|record| record.version().is_none()).count();
+        for record in records[..count].iter().rev() {
+            let Self::Ends(end) = record else { continue };
             version.state.first = end.first;
             version.state.prev = end.prev;
             version.state.next = end.next;
             version.state.last = end.last;
             version.state.hard_state = end.hard_state;
-            version.state.slots = end.slots.clone();
+            version.state.slots.take_from(&mut end.slots.clone());
             version.seq = end.seq;
             version.index.restore_end(end.index);
         }
@@ -101,10 +108,8 @@ impl Undo {
         /// A version, and the nodes of its tables that the next one has copied.
         const VERSION_LEN: usize = 3 << 10;
         let referenced = match self {
-            Self::Version(version) => {
-                VERSION_LEN + version.state.slots.bytes_replaced_by(&Slots::EMPTY)
-            }
-            Self::Ends(end) => end.slot_bytes,
+            Self::Version(version) => VERSION_LEN + version.state.slots.allocated_len(),
+            Self::Ends(end) => end.slots.allocated_len(),
         };
         NUMBER_LEN + size_of::<Self>() + referenced
     }

@@ -107,6 +107,7 @@ impl Log {
 /// Rejects refills whose payload differs from the original entry's, and records the damage that the
 /// others repair. With `Wait::No`, that may fail with `WouldBlock`. Also removes the snapshots that
 /// must not outlive the record of a loss.
+#[inline(always)]
 pub(super) fn prepare_ops(
     wal: &Wal,
     log: &Arc<PublishedLog>,

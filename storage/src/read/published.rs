@@ -18,10 +18,7 @@ use std::{
 };
 
 use crate::{
-    batch::{
-        groups::{GroupNumber, corruption::GroupCorruption},
-        slots::Slots,
-    },
+    batch::groups::{GroupNumber, corruption::GroupCorruption},
     cpu::prefetch::prefetch_shared_at,
     entry::LogId,
     envelope::{Codec, Mode},
@@ -110,8 +107,6 @@ pub(crate) struct PublishedLog {
     seq: AtomicU64,
     /// The address of that version, so that it can be prefetched without the lock.
     address: AtomicUsize,
-    /// The same for its slots, or 0 if they are part of it.
-    slots_address: AtomicUsize,
     /// Where the group was last put in the list of writers of `core::registry`.
     pub(crate) writer_position: AtomicUsize,
     pub(crate) number: GroupNumber,
@@ -145,7 +140,6 @@ impl PublishedLog {
             shared,
             seq: AtomicU64::new(newest.seq),
             address: AtomicUsize::new(Arc::as_ptr(&newest).addr()),
-            slots_address: AtomicUsize::new(newest.state.slots.shared_address()),
             newest: RwLock::new(newest),
             writer_position: AtomicUsize::new(0),
             owner: Mutex::new(Some(Weak::new())),
@@ -209,7 +203,6 @@ impl PublishedLog {
     #[inline(always)]
     fn record_address(&self, newest: &Arc<Version>) {
         self.address.store(Arc::as_ptr(newest).addr(), Ordering::Relaxed);
-        self.slots_address.store(newest.state.slots.shared_address(), Ordering::Relaxed);
     }
 
     /// Starts to load the fields that a write needs into the processor's cache.
@@ -222,7 +215,6 @@ impl PublishedLog {
     #[inline(always)]
     pub(crate) fn prefetch_version(&self) {
         prefetch_shared_at(self.address.load(Ordering::Relaxed), size_of::<Version>());
-        Slots::prefetch(self.slots_address.load(Ordering::Relaxed));
     }
 
     /// Makes `active` the active segment of the current version, if that is older.

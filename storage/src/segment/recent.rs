@@ -44,27 +44,19 @@ pub(crate) struct Ring {
     needed_from: u64,
     /// The bytes before that offset stay until the ring is longer than this.
     kept_len: u64,
-    demand: Demand,
 }
 
-/// Decides how much of a queue's memory is kept for reuse. It holds the length that the queue needed
-/// before the previous sync.
-#[derive(Debug, Default)]
-pub(crate) struct Demand(usize);
-
-impl Demand {
-    /// Frees the room beyond `floor` items, unless the last two syncs both needed much of it.
-    pub(crate) fn shrink<T>(&mut self, queue: &mut VecDeque<T>, needed: usize, floor: usize) {
-        let usual = needed.min(std::mem::replace(&mut self.0, needed));
-        if queue.capacity() > floor.max(4 * usual) {
-            queue.shrink_to(floor.max(2 * usual));
-        }
+/// Frees the room of a queue beyond `floor` items, unless a `demand` of that many bytes needs much of it.
+pub(crate) fn shrink<T>(queue: &mut VecDeque<T>, demand: u64, floor: usize) {
+    let needed = narrow(demand) / size_of::<T>();
+    if queue.capacity() > floor.max(needed.saturating_mul(4)) {
+        queue.shrink_to(floor.max(2 * needed));
     }
 }
 
 impl Ring {
     pub(crate) const fn at(start: u64) -> Self {
-        Self { start, bytes: VecDeque::new(), needed_from: 0, kept_len: 0, demand: Demand(0) }
+        Self { start, bytes: VecDeque::new(), needed_from: 0, kept_len: 0 }
     }
 
     fn end(&self) -> u64 {
@@ -150,13 +142,13 @@ impl Segment {
     }
 
     /// Lets the ring drop the bytes before `needed_from`, as far as it would take more than `memory`.
-    pub(crate) fn release_recent(&self, needed_from: u64, memory: u64) {
+    /// It keeps room for `demand` bytes.
+    pub(crate) fn release_recent(&self, needed_from: u64, memory: u64, demand: u64) {
         let ring = &mut *self.ring_mut();
-        let needed_len = narrow(ring.end() - ring.needed_from.clamp(ring.start, ring.end()));
         // This leaves the room by which the ring grows.
         (ring.needed_from, ring.kept_len) = (needed_from, memory / 4 * 3);
         ring.evict_for(ring.end());
-        ring.demand.shrink(&mut ring.bytes, needed_len, narrow(memory - memory / 16));
+        shrink(&mut ring.bytes, demand, narrow(memory - memory / 16));
     }
 
     /// Drops the bytes before the sealed length, and gives the memory to `next` if it is then unused.

@@ -95,8 +95,8 @@ pub(crate) struct Stream {
 pub(crate) struct Unwritable;
 
 /// A batch that has been admitted.
-pub(crate) struct NewBatch {
-    pub(crate) bytes: EncodedBatch,
+pub(crate) struct NewBatch<'a> {
+    pub(crate) bytes: &'a mut EncodedBatch,
     pub(crate) marker: Option<Vec<u8>>,
     /// Whether the marker is a periodic one, which a reader cannot infer from the batch.
     pub(crate) needs_tag: bool,
@@ -214,8 +214,8 @@ impl Stream {
     /// # Errors
     /// `Io`: the batch may or may not be in the file, and the segment is now unwritable.
     #[inline(always)]
-    pub(crate) fn append(&mut self, batch: NewBatch) -> Result<Range<u64>> {
-        let NewBatch { mut bytes, marker, needs_tag, is_wide } = batch;
+    pub(crate) fn append(&mut self, batch: NewBatch<'_>) -> Result<Range<u64>> {
+        let NewBatch { bytes, marker, needs_tag, is_wide } = batch;
         let offset = self.offsets.end();
         let seq = self.offsets.seq() + 1;
         let digest = bytes.with_slices(&[], |slices| self.active().header.digest(slices));
@@ -241,7 +241,7 @@ impl Stream {
         // An early writeback includes a partly filled page. If another batch dirties that again, the
         // sync has to wait for the writeback before it can start its own, which takes twice as long.
         let starts_writeback = (is_wide || len >= OVERLAP_LEN_MIN) && self.expects_sole_batch();
-        self.write_or_buffer(&mut bytes, offset, last, seq)?;
+        self.write_or_buffer(bytes, offset, last, seq)?;
         self.offsets.record_batch(end);
         if last > end {
             self.offsets.record_marker(last);

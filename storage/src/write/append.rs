@@ -15,7 +15,7 @@ use crate::{
     },
     entry::{EntryId, Index, Term},
     error::{Error, InvalidBatch, Result},
-    group::{PlannedBatch, SpaceClass, plan_batch},
+    group::{PlannedBatch, SpaceClass},
     maintenance::delete::old_snapshots::marks_in,
     read::published::PublishedLog,
     segment::header::BATCH_LEN_MAX,
@@ -59,7 +59,7 @@ impl Wal {
         let _kept_snapshots =
             if has_marks { self.deleter.check_marks(write.marks(), wait)? } else { None };
         write.with_stored_ops(self, max, |write| {
-            self.write_planned(write, wait, None, || write.plan(self, max))
+            self.write_planned(write, wait, None, |batch| write.plan(self, max, batch))
         })
     }
 
@@ -67,8 +67,8 @@ impl Wal {
     /// they may share a later one, normally that of the next sync.
     pub(crate) fn create_unmarked(&self, write: BatchWrite<'_>) -> Result<u64> {
         debug_assert!(write.parts.iter().all(|part| part.created.is_some() && part.ops.is_empty()));
-        self.write_planned(write, Wait::Yes, None, || {
-            Ok(PlannedBatch { marker: None, ..write.plan(self, self.options.batch_max)? })
+        self.write_planned(write, Wait::Yes, None, |batch| {
+            write.plan(self, self.options.batch_max, batch).map(|()| batch.marker = None)
         })
     }
 
@@ -91,18 +91,21 @@ impl Wal {
         }
         let max = self.options.batch_max;
         write.with_stored_ops(self, max, |write| {
-            let plan_as = |space_class| Ok(PlannedBatch { space_class, ..write.plan(self, max)? });
+            let plan_as = |class| {
+                move |batch: &mut PlannedBatch| {
+                    write.plan(self, max, batch).map(|()| batch.space_class = class)
+                }
+            };
             if write.parts.iter().all(|part| part.created.is_some()) {
                 // The trims that the new groups prepare for would count in the batch's favour, but
                 // are not known yet. A standby file usually has room, and costs the pool nothing.
-                let plan = || plan_as(SpaceClass::Trim);
-                match self.write_planned(write, Wait::UnlessFull, None, plan) {
+                match self.write_planned(write, Wait::UnlessFull, None, plan_as(SpaceClass::Trim)) {
                     Err(Error::Full { .. }) => {}
                     written => return written.map(Some),
                 }
             }
-            let plan = || plan_as(SpaceClass::Borrowing);
-            let batch = plan()?;
+            let (plan, mut batch) = (plan_as(SpaceClass::Borrowing), PlannedBatch::new());
+            plan(&mut batch)?;
             self.reclaimer().lend(write, batch, || self.write_planned(write, Wait::Yes, None, plan))
         })
     }
@@ -137,7 +140,7 @@ impl Wal {
         let AppendTarget { ref log, ref owner, term } = *target;
         let write = BatchWrite { logs: &[log], parts: &[group_ops(log, &[])] };
         let mut first = 0;
-        let seq = self.write_planned(write, wait, Some(owner), || {
+        let seq = self.write_planned(write, wait, Some(owner), |batch| {
             let version = log.version();
             let state = &version.state;
             let before = state.hard_state.term.max(state.last_term());
@@ -147,7 +150,7 @@ impl Wal {
             first = state.next;
             let ops = [entries.op(self.codec(), log.log_id, EntryId::new(first, term))?];
             let max = stored_len_max(self, self.options.batch_max);
-            plan_batch(&[group_ops(log, &ops)], [&version], max, self.codec().compressor())
+            batch.plan(&[group_ops(log, &ops)], [&version], (max, self.codec().compressor()))
         })?;
         Ok((seq, first))
     }
@@ -159,33 +162,34 @@ impl Wal {
         write: BatchWrite<'_>,
         wait: Wait,
         owner: Option<&Weak<()>>,
-        mut plan: impl FnMut() -> Result<PlannedBatch>,
+        mut plan: impl FnMut(&mut PlannedBatch) -> Result<()>,
     ) -> Result<u64> {
         // Without a background worker, no other thread would make room.
         let wait = if wait == Wait::No && !self.options.background { Wait::Yes } else { wait };
         // Encode and checksum outside the writer lock. If planning fails, or another thread writes
         // to one of the groups meanwhile, the batch is planned again under the lock.
-        let mut planned = plan();
+        let mut batch = PlannedBatch::new();
+        let mut planned = plan(&mut batch);
         let make_request = |writer: &mut Writer| {
             if owner.is_some_and(|owner| owner.strong_count() == 0) {
                 return Err(Error::Poisoned { why: CLOSED.to_owned() });
             }
-            if !planned.as_ref().is_ok_and(|batch| write.is_unchanged_since(batch)) {
-                planned = plan();
+            if planned.is_err() || !write.is_unchanged_since(&batch) {
+                planned = plan(&mut batch);
             }
-            planned.as_mut().ok().map(|batch| writer.prepare(write, batch)).transpose()
+            Ok(planned.is_ok().then(|| writer.prepare(write, &mut batch)))
         };
         let run = |writer, step, wait| self.run_or_queue(writer, step, wait);
         let writer = match lock_when_admitted(&self.rotation, wait, make_request, run) {
             Err(Error::WouldBlock) if wait == Wait::No => return Err(self.requests.answer()),
             admitted => admitted?,
         };
-        let batch = planned?;
+        planned?;
         let mut writer = writer.expect("a valid plan has been given room");
         if !writer.space.waiters.is_empty() {
             writer.space.waiters.supersede(write.parts, batch.space_class);
         }
-        match write.commit(self, &mut writer, batch) {
+        match write.commit(self, &mut writer, &mut batch) {
             Ok(seq) => {
                 writer.last_written = writer.stream.active().id();
                 self.requests.record_write();

@@ -7,18 +7,13 @@ use std::sync::Arc;
 use crate::{
     batch::{
         Op, SnapshotMark,
-        groups::{
-            NewGroup, seq_distance,
-            write::{GroupOps, relink},
-        },
+        groups::{NewGroup, seq_distance, write::GroupOps},
     },
     core::{Core, Writer, reserve::SpaceRequest, tail::TailBatch},
     cpu::prefetch::PREFETCH_DISTANCE,
     envelope::Mode,
     error::Result,
-    group::{
-        Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release, undo::Undo,
-    },
+    group::{Effect, PlannedBatch, SpaceClass, Version, retention::Release, undo::Undo},
     maintenance::delete::old_snapshots::marks_in,
     read::published::PublishedLog,
     stream::{NewBatch, WriteLen},
@@ -47,14 +42,14 @@ pub(crate) fn group_ops<'a>(log: &PublishedLog, ops: &'a [Op<'a>]) -> GroupOps<'
 impl<'a> BatchWrite<'a> {
     /// Plans a batch whose operations are in their stored form, from the groups' current versions.
     #[inline(always)]
-    pub(super) fn plan(self, core: &Core, max: u64) -> Result<PlannedBatch> {
+    pub(super) fn plan(self, core: &Core, max: u64, batch: &mut PlannedBatch) -> Result<()> {
         let versions = self.logs.iter().enumerate().map(|(at, log)| {
             if let Some(later) = self.logs.get(at + PREFETCH_DISTANCE) {
                 later.prefetch_version();
             }
             log.newest()
         });
-        plan_batch(self.parts, versions, stored_len_max(core, max), core.codec().compressor())
+        batch.plan(self.parts, versions, (stored_len_max(core, max), core.codec().compressor()))
     }
 
     /// Calls `then` with the stored form of this write.
@@ -86,24 +81,26 @@ impl<'a> BatchWrite<'a> {
         self,
         core: &Core,
         writer: &mut Writer,
-        batch: PlannedBatch,
+        batch: &mut PlannedBatch,
     ) -> Result<u64> {
-        let PlannedBatch { mut bytes, marker, mut effect, mut others, growth, .. } = batch;
+        let PlannedBatch { bytes, marker, effects, growth, .. } = batch;
         let is_marked = marker.is_some();
-        let effect_at = |at: usize| at.checked_sub(1).map_or(&effect, |other| &others[other]);
         if writer.format().records_writers() {
             let seq = writer.stream.offsets().seq() + 1;
-            self.link(bytes.prefix_mut(), seq, |at| effect_at(at).before);
+            // The link of a group's first batch is 0.
+            bytes.link(|at| match effects[at].before {
+                0 => 0,
+                previous => seq_distance(seq, previous),
+            });
         }
         let needs_tag = is_marked
-            && !self.parts.iter().enumerate().any(|(at, part)| effect_at(at).needs_marker(part));
+            && !self.parts.iter().zip(&*effects).any(|(part, effect)| effect.needs_marker(part));
         let is_wide = self.logs.len() >= OVERLAP_GROUPS_MIN;
         let TailBatch { seq, offset, .. } =
-            writer.append(NewBatch { bytes, marker, needs_tag, is_wide })?;
-        writer.space.record_state_growth(&mut writer.stream, growth);
+            writer.append(NewBatch { bytes, marker: marker.take(), needs_tag, is_wide })?;
+        writer.space.record_state_growth(&mut writer.stream, *growth);
         self.logs[1..].iter().for_each(|log| writer.groups.prefetch_writer(log));
-        writer.publish(self, 0, &mut effect, offset);
-        for (at, effect) in (1..).zip(&mut *others) {
+        for (at, effect) in effects.iter_mut().enumerate() {
             writer.publish(self, at, effect, offset);
         }
         let Writer { stream, groups, retention, space, activity, .. } = writer;
@@ -132,23 +129,7 @@ impl<'a> BatchWrite<'a> {
 
     /// Whether no other thread has written to one of the groups since `batch` was planned.
     pub(super) fn is_unchanged_since(self, batch: &PlannedBatch) -> bool {
-        self.logs.iter().zip(batch.effects()).all(|(log, effect)| log.seq() == effect.before)
-    }
-
-    /// Links each section of the encoded batch `seq` to its group's previous batch. `previous`
-    /// returns the sequence number of that batch for the group at a position.
-    fn link(self, bytes: &mut [u8], seq: u64, previous: impl Fn(usize) -> u64) {
-        // The batch's sections are in the same order as the groups.
-        let mut at = 0;
-        relink(bytes, |number| {
-            let skipped = self.parts[at..].iter().position(|part| part.number == number);
-            at += skipped.expect("every section belongs to a written group");
-            match previous(at) {
-                // This is the group's first batch.
-                0 => 0,
-                previous => seq_distance(seq, previous),
-            }
-        });
+        self.logs.iter().zip(&batch.effects).all(|(log, effect)| log.seq() == effect.before)
     }
 }
 
@@ -160,8 +141,9 @@ impl Writer {
         &mut self,
         write: BatchWrite<'_>,
         batch: &mut PlannedBatch,
-    ) -> Result<SpaceRequest> {
+    ) -> SpaceRequest {
         let format = self.format();
+        debug_assert!(format.is_decodable(write.logs[0].mode, batch.bytes.prefix_mut()));
         let mut held_mark = None;
         let mut state_growth = 0;
         let mut adds_groups = false;
@@ -170,7 +152,6 @@ impl Writer {
                 marks_in(part.ops).next().is_some() && self.throttle.holds_mark(part.number)
             };
             held_mark = write.parts.iter().find(is_held).map(|part| part.number);
-            batch.validate(format, write.logs[0].mode)?;
             // The groups that `reclaim::borrow` creates in another class may grow State as slots do.
             adds_groups = batch.space_class == SpaceClass::Vote
                 && write.parts.iter().any(|part| part.created.is_some());
@@ -183,10 +164,10 @@ impl Writer {
             // On a full disk, the space for the marker must be granted now.
             self.space.is_full() || !self.groups.can_defer_marker(write.parts.len())
         } else {
-            format.records_writers() && self.groups.is_marker_due(batch.effects(), offsets)
+            format.records_writers() && self.groups.is_marker_due(batch.effects.iter(), offsets)
         };
         if needs_marker {
-            let changes: Vec<_> = write.parts.iter().zip(batch.effects()).collect();
+            let changes: Vec<_> = write.parts.iter().zip(&batch.effects).collect();
             let seq = offsets.seq() + 1;
             let oldest = self.retention.oldest();
             batch.marker = Some(self.groups.encode_marker(format, seq, oldest, &changes));
@@ -194,7 +175,7 @@ impl Writer {
         let len = WriteLen::new(batch.bytes.len(), batch.marker.as_ref().map(Vec::len));
         let group = write.parts[0].number;
         let class = batch.space_class;
-        Ok(SpaceRequest { class, len, group, held_mark, state_growth, adds_groups })
+        SpaceRequest { class, len, group, held_mark, state_growth, adds_groups }
     }
 
     /// Publishes the version of group `at` after the last batch, which was written at `offset`.
@@ -227,7 +208,8 @@ impl Writer {
         self.groups.record_write(log, seq);
         let active = self.stream.active();
         log.update(active, |version| {
-            if let Some(undo) = Undo::of(version, effect, self.tail.is_beside_last(version.seq)) {
+            if let Some(undo) = Undo::of(version, effect, self.tail.has_record(log.number, effect))
+            {
                 self.tail.push_undo(seq, log.number, undo);
             }
             Arc::make_mut(version).apply(effect, seq, offset);

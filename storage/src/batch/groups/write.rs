@@ -83,7 +83,7 @@ impl Part for RewriteOp<'_> {
     }
 }
 
-/// Encodes a batch that applies atomically to several groups. [`relink`] fills in the links later.
+/// Encodes a batch that applies atomically to several groups. Its links are set later.
 ///
 /// # Errors
 /// `TooLarge` if the batch would be longer than `max` bytes without packing.
@@ -124,7 +124,7 @@ pub(crate) fn encode_rewrite(
     encode_parts(items.iter().map(len).sum(), max, compressor, items)
 }
 
-/// Sets each section's link to the [distance](super::seq_distance) to its group's previous write.
+/// For a batch that is copied: sets each section's link to the [distance](super::seq_distance) to its group's previous write.
 ///
 /// `batch` must start with the header and sections from [`encode_groups`]. Call this before
 /// [`complete_header`](crate::batch::complete_header), because the header CRC covers the links.

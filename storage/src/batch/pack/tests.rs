@@ -3,6 +3,7 @@ use crate::{
     Class, Entry, EntryId, HardState, Mode, SnapshotMark,
     batch::{
         BatchHeader, DecodeError, Format, GroupSections, Op, Payloads, Section,
+        change::{AppendedRun, Change, changes_of_ops},
         filter::filter_sections,
         groups::{
             NewGroup,
@@ -77,10 +78,36 @@ fn random_batches(seed: u64, lens: &[usize]) -> [Vec<u8>; 2] {
     let parts: Vec<_> = parts.collect();
     let settings = Settings { has_long_blocks: has_long_blocks(seed), ..Settings::default() };
     [None, Some(&BlockCompressor::new(&settings))].map(|compressor| {
-        let mut bytes = encode_groups(&parts, u64::MAX, compressor).unwrap().into_vec();
-        relink(&mut bytes, |number| !number);
+        let mut batch = encode_groups(&parts, u64::MAX, compressor).unwrap();
+        batch.link(|at| !parts[at].number);
+        let mut located = Vec::new();
+        let mut locate = batch.run_locator();
+        for part in &parts {
+            for change in changes_of_ops(part.ops).iter_mut() {
+                let Change::Entries(run) = change else { continue };
+                locate(part.number, run);
+                located.push(*run);
+            }
+        }
+        drop(locate);
+        let bytes = batch.into_vec();
+        assert_parser_agrees(&bytes, &located);
         bytes
     })
+}
+
+/// Checks what the writer takes from the encoder's notes: the links, and the `located` runs.
+fn assert_parser_agrees(bytes: &[u8], located: &[AppendedRun]) {
+    let mut relinked = bytes.to_vec();
+    relink(&mut relinked, |number| !number);
+    assert!(relinked == bytes, "the links differ");
+    let sections = GroupSections::of(&header(bytes), bytes);
+    let blocks = sections.blocks();
+    let parsed = sections.map(Result::unwrap).filter_map(|section| match section.body {
+        Section::Entries(run) => Some(run.indexed(&header(bytes), blocks, section.number)),
+        _ => None,
+    });
+    assert_eq!(parsed.collect::<Vec<_>>(), located);
 }
 
 fn header(bytes: &[u8]) -> BatchHeader {

@@ -32,6 +32,13 @@ fn random_batch(log: &Log, term: &mut u64, rng: &mut Rng) -> Batch {
         4 | 5 => _ = batch.save_hard_state(HardState { term: *term, vote: None, commit: next - 1 }),
         _ => {}
     }
+    for _ in 0..rng.below(3) {
+        batch.save_meta(
+            2 + rng.below(3) as u64,
+            Class::Ordered,
+            next.to_le_bytes().repeat(rng.below(9)),
+        );
+    }
     let len = if rng.below(2) == 0 { 10 } else { 3000 };
     batch.append([Entry::new(next, *term, vec![7; len])]);
     batch
@@ -39,9 +46,13 @@ fn random_batch(log: &Log, term: &mut u64, rng: &mut Rng) -> Batch {
 
 #[test]
 fn reverting_any_tail_restores_the_version_before_it() {
+    (0..20).for_each(revert_each_tail);
+}
+
+fn revert_each_tail(seed: u64) {
     let (_groups, mut log) = create();
     let published = Arc::clone(&log.reader().published);
-    let mut rng = Rng::new(7);
+    let mut rng = Rng::new(seed);
     let mut term = 1;
     let mut versions = Vec::new();
     for _ in 0..120 {
@@ -53,12 +64,16 @@ fn reverting_any_tail_restores_the_version_before_it() {
     let records_after = |seq| writer.tail.records_after(seq).map(|it| &it.undo).collect::<Vec<_>>();
     let all = records_after(versions[0].seq);
     let whole = all.iter().filter(|record| record.version().is_some()).count();
-    assert!(whole >= 20 && (whole + 20..120).contains(&all.len()), "{whole} of {}", all.len());
+    assert!(whole >= 10 && (whole + 20..120).contains(&all.len()), "{whole} of {}", all.len());
     for limit in (0..writer.stream.offsets().end()).step_by(4096) {
         let seq = writer.tail.since(limit).0.seq;
         let Some(expected) = versions.iter().find(|version| version.seq == seq) else { continue };
         let reverted = Undo::revert(&records_after(seq), &published.version());
-        assert_eq!(format!("{reverted:?}"), format!("{expected:?}"), "after batch {seq}");
+        assert_eq!(
+            format!("{reverted:?}"),
+            format!("{expected:?}"),
+            "seed {seed}, after batch {seq}"
+        );
     }
 }
 

@@ -102,7 +102,7 @@ impl GroupBatch {
     /// Adds the changes of `other`. In each group, they follow those of this batch.
     pub fn merge(&mut self, other: Self) -> &mut Self {
         for (key, batch) in other.batches {
-            self.group(key).ops.append(batch.ops);
+            self.group(key).ops.extend(batch.ops);
         }
         self
     }

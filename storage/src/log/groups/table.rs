@@ -17,7 +17,7 @@ use crate::{
     read::published::PublishedLog,
 };
 
-type ByKey = HashMap<u64, Arc<PublishedLog>>;
+type ByKey = HashMap<u64, Arc<PublishedLog>, foldhash::fast::RandomState>;
 
 /// The added groups of one directory.
 pub(super) struct GroupTable {
@@ -41,7 +41,7 @@ impl GroupTable {
     }
 
     pub(super) fn find(&self, key: u64) -> Result<Arc<PublishedLog>> {
-        self.by_key().get(&key).cloned().ok_or(Error::Group { key, why: GroupError::Unknown })
+        get(&self.by_key(), key).cloned()
     }
 
     /// Like [`Self::find`] and [`Self::check`] for each key.
@@ -54,7 +54,7 @@ impl GroupTable {
         // Each pass starts the loads that the next one needs; see `cpu::prefetch`.
         let mut found = Vec::with_capacity(count_max);
         for key in keys {
-            found.push(by_key.get(&key).ok_or(Error::Group { key, why: GroupError::Unknown })?);
+            found.push(get(&by_key, key)?);
         }
         found.iter().for_each(|log| log.prefetch());
         found.iter().for_each(|log| log.prefetch_version());
@@ -78,6 +78,10 @@ impl GroupTable {
         let damage = self.engine.wal().damage_of(log);
         damage.map_or(Ok(()), |damage| Err(Error::Corrupt(Box::new(damage))))
     }
+}
+
+fn get(by_key: &ByKey, key: u64) -> Result<&Arc<PublishedLog>> {
+    by_key.get(&key).map_or_else(|| Err(Error::Group { key, why: GroupError::Unknown }), Ok)
 }
 
 impl fmt::Debug for GroupTable {

@@ -99,11 +99,11 @@ impl Reclaimer<'_> {
 
 impl Request {
     fn of(core: &Core, write: BatchWrite<'_>, batch: &PlannedBatch) -> Self {
-        let groups = write.parts.iter().zip(batch.effects());
+        let groups = write.parts.iter().zip(&batch.effects);
         let firsts = groups.map(|(part, effect)| (part.number, effect.after.first)).collect();
         let logs: Vec<_> = write.logs.iter().copied().map(Arc::clone).collect();
         let dropped_len = Usage::dropped_by_trims(core, &logs, &firsts);
-        let adds_data = batch.effects().map(Effect::payload_len).sum::<u64>() > dropped_len;
+        let adds_data = batch.effects.iter().map(Effect::payload_len).sum::<u64>() > dropped_len;
         Self { len: batch.bytes.len() as u64, adds_data, firsts }
     }
 }

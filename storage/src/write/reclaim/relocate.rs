@@ -60,12 +60,13 @@ impl SealedEntries {
                 let Some(ops) = self.ops_for(core, &version) else { return Ok(None) };
                 let batch = plan_relocation(&group_ops(log, &ops), &version)?;
                 // It bypasses the checks of committed entries, so it must not change anything.
-                planned = Some(batch).filter(|batch| batch.effect.after == version.state);
+                planned = Some(batch)
+                    .filter(|batch| batch.effects[0].after == version.state.without_slots());
             }
-            planned.as_mut().map(|batch| writer.prepare(write, batch)).transpose()
+            Ok(planned.as_mut().map(|batch| writer.prepare(write, batch)))
         })?;
-        let (Some(mut writer), Some(batch)) = (writer, planned) else { return Ok(false) };
-        write.commit(core, &mut writer, batch)?;
+        let (Some(mut writer), Some(mut batch)) = (writer, planned) else { return Ok(false) };
+        write.commit(core, &mut writer, &mut batch)?;
         Ok(true)
     }
 

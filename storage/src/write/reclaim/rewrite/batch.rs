@@ -170,8 +170,12 @@ impl RewriteBatch {
                 .poison("a batch of rewritten entries is malformed".to_owned()));
         };
         let len = bytes.len() as u64;
-        let appended =
-            writer.append(NewBatch { bytes, marker: None, needs_tag: false, is_wide: false })?;
+        let appended = writer.append(NewBatch {
+            bytes: &mut bytes,
+            marker: None,
+            needs_tag: false,
+            is_wide: false,
+        })?;
         let Writer { stream, tail, .. } = &mut *writer;
         for (item, records) in items.iter().zip(records.chunk_by(|a, b| a.number() == b.number())) {
             debug_assert_eq!(item.log.number, records[0].number(), "each item is another group");
