@@ -11,7 +11,8 @@
 //! - each entry of a write group is written once, by one thread at a time.
 //!
 //! Run them with `cargo test -p hardlog-loom`. With more than two threads, the search is limited to
-//! two preemptions.
+//! two preemptions. `LOOM_MAX_PREEMPTIONS` raises that limit, and `LOOM_MAX_DURATION` ends each search
+//! after that many seconds.
 
 #[cfg(test)]
 #[path = "../../../storage/src/stream"]
@@ -52,6 +53,6 @@ mod watermark;
 #[cfg(test)]
 fn explore(preemptions: Option<usize>, history: impl Fn() + Sync + Send + 'static) {
     let mut builder = loom::model::Builder::new();
-    builder.preemption_bound = preemptions;
+    builder.preemption_bound = preemptions.and(preemptions.max(builder.preemption_bound));
     builder.check(history);
 }
