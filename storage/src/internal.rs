@@ -10,7 +10,7 @@ pub use crate::{
     repair::{acknowledge::acknowledge_losses, inherit::inherit_losses},
 };
 pub use crate::{
-    clients::openraft::OpenraftSlots,
+    clients::{is_companion, openraft::OpenraftSlots},
     cpu::prefetch::{PREFETCH_DISTANCE, prefetch_shared},
     error::shell::{invoked_as, is_printable, printable, shell_quote, shell_word},
     fs::{

@@ -18,6 +18,13 @@ const CONF_STATE_SLOT: u64 = 1;
 /// The slot in which a group of key-values of hardlog-raft-engine names its region.
 pub(crate) const COMPANION_OWNER_SLOT: u64 = u64::from_le_bytes(*b"\0regions") - 1;
 
+/// Whether a group holds key-values of hardlog-raft-engine. `slot` returns the plaintext of a slot.
+///
+/// A released companion keeps an empty slot, and its key may become that of a region.
+pub fn is_companion<V: AsRef<[u8]>>(slot: impl Fn(u64) -> Option<V>) -> bool {
+    slot(COMPANION_OWNER_SLOT).is_some_and(|owner| !owner.as_ref().is_empty())
+}
+
 /// Whether a log is that of a node of hardlog-raft. `ordered` returns the plaintext of the slot with
 /// a key, if it has that class.
 pub(crate) fn is_raft_node<V: AsRef<[u8]>>(ordered: impl Fn(u64) -> Option<V>) -> bool {

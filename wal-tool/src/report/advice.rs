@@ -13,7 +13,6 @@ use hardlog::{
     },
     internal::{OnlyCopyStep, layout::RAFT_ENGINE_MARKER, location},
 };
-use hardlog_adapter_core::key_values::OWNER_SLOT;
 
 use crate::{
     base::{
@@ -258,7 +257,7 @@ fn step_for_damage(
 /// repair would record a loss, whereas the adapter can tell if the damaged values are obsolete.
 pub(crate) fn is_open_companion(group: &GroupSummary) -> bool {
     group.condition != Condition::Corrupt
-        && group.log.slot(OWNER_SLOT).is_some_and(|owner| !owner.is_empty())
+        && hardlog::internal::is_companion(|key| group.log.slot(key))
 }
 
 /// Prints [`Advice::Repair`] after a repair whose replica could not restore some groups.

@@ -371,3 +371,36 @@ fn without_terms_only_committed_entries_stay_after_a_snapshot_that_a_repair_mark
         assert_eq!(loss.map(|loss| (loss.first, loss.last)), (next == 6).then_some((6, Some(7))));
     }
 }
+
+/// hardlog-raft-engine empties the slot when it releases a companion, and a region may get its key.
+#[test]
+fn only_a_companion_in_use_gets_empty_payloads_for_lost_entries() {
+    let modes = [
+        options(),
+        #[cfg(feature = "encryption")]
+        options().keys([crate::MasterKey::new([7; 32])]),
+    ];
+    for options in modes {
+        for (owner, last) in [(&[9; 8][..], 30), (&[], 10)] {
+            let fs = SimFs::new(1);
+            let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+            let mut log = groups.add(7).unwrap();
+            log.save_meta(crate::clients::COMPANION_OWNER_SLOT, Class::Ordered, owner).unwrap();
+            let append = |log: &mut Log| log.append_commands(0, ["value"; 10]).unwrap();
+            append(&mut log);
+            log.sync().unwrap();
+            let (file, offset) = position(&log);
+            append(&mut log);
+            log.sync().unwrap();
+            append(&mut log);
+            log.sync().unwrap();
+            log.marker_now().unwrap();
+            let fs = fs.kill_image();
+            fs.flip_bit(Dir::Root, &file, offset + 20, 3);
+            let request = RepairOptions::default().for_group(Some(7));
+            repair(&fs, request.with_keys(options.master_keys()));
+            let (groups, _) = Groups::open_on(Arc::new(fs), options.clone()).unwrap();
+            assert_eq!(groups.get(7).unwrap().last_log_index(), Some(last), "{owner:?}");
+        }
+    }
+}

@@ -7,7 +7,7 @@
 use super::{LogPlan, LogPlanner};
 use crate::{
     batch::state::LogState,
-    clients::COMPANION_OWNER_SLOT,
+    clients::is_companion,
     hard_state::data_loss::DataLoss,
     repair::{Loss, RepairError, replica::Source},
 };
@@ -17,7 +17,9 @@ impl LogPlanner<'_> {
     pub(super) fn plan_companion(&self) -> Result<Option<LogPlan>, RepairError> {
         let log = self.ours.log;
         let old = &log.ledger.state;
-        let is_companion = log.key.is_some() && old.slots.get(&COMPANION_OWNER_SLOT).is_some();
+        let (codec, log_id) = (&self.ours.store.codec, self.ours.log_id());
+        let slot = |key| old.slots.get(&key)?.decode(codec, log_id, key).ok();
+        let is_companion = log.key.is_some() && is_companion(slot);
         if !is_companion || self.theirs.is_some() || self.repair_options.is_manual_edit() {
             return Ok(None);
         }
