@@ -24,7 +24,7 @@ use std::{
 };
 
 use crate::{
-    batch::groups::{GroupNumber, SharedState, attribution::GapAttribution},
+    batch::groups::{GroupNumber, SharedState},
     entry::{Index, LogId},
     envelope::Mode,
     error::{Result, unless_lost},
@@ -151,10 +151,8 @@ impl<'a> ChainWalk<'a> {
             ),
             "the walk makes no progress from {link:?} to {resume:?}"
         );
-        if resume.is_some() && !self.needs_before(link.lost_id(), None) {
-            // The older segments are obsolete, so the walk ends here.
-            return Ok(ChainBreak { writers, resume: None });
-        }
+        // If the older segments are obsolete, the walk ends here.
+        let resume = resume.filter(|_| self.needs_before(link.lost_id(), None));
         Ok(ChainBreak { writers, resume })
     }
 
@@ -194,8 +192,7 @@ impl<'a> ChainWalk<'a> {
         headers: impl Iterator<Item = &'h SegmentHeader>,
     ) -> Option<SegmentId> {
         let older = headers.filter(|it| it.id < link.lost_id() && it.log_id == self.log_id);
-        let newest = older.map(|header| header.id).max()?;
-        if self.needs_before(link.lost_id(), None) { Some(newest) } else { None }
+        older.map(|header| header.id).max().filter(|_| self.needs_before(link.lost_id(), None))
     }
 
     /// Returns the segments of other logs among the files that are not in `chain`, oldest first. If
@@ -290,26 +287,12 @@ pub(super) fn end_without_successor(
     Ok(sealed.filter(|sealed| is_damaged || last_offset < sealed.sealed_len).or(end))
 }
 
-/// Passes the State of `successor` to the attribution of the segment before it. That State shows
-/// which groups wrote in the gaps that no later marker covers. Does nothing if it is damaged.
-pub(crate) fn observe_successor(
-    fs: &dyn Fs,
-    successor: SegmentId,
-    attribution: &mut GapAttribution,
-) -> Result<()> {
-    if let Some(rows) = last_write_seqs(fs, successor)? {
-        attribution.begin_segment();
-        for (number, seq) in rows {
-            attribution.observe_row(number, seq);
-        }
-        attribution.end_state();
-    }
-    Ok(())
-}
-
 /// Returns each group's last write sequence number as of the start of a segment, or `None` if any
 /// row of the segment's State is lost.
-fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Result<Option<BTreeMap<GroupNumber, u64>>> {
+pub(super) fn last_write_seqs(
+    fs: &dyn Fs,
+    id: SegmentId,
+) -> Result<Option<BTreeMap<GroupNumber, u64>>> {
     let Some(file) = unless_lost(SegmentFile::open(fs, id))? else { return Ok(None) };
     let mut rows = BTreeMap::new();
     let mut is_complete = false;

@@ -29,36 +29,27 @@ use crate::{
     },
 };
 
-/// The input of the replay.
-pub(super) struct Chain {
-    /// Oldest first, and never empty.
-    pub(super) segments: Vec<AssessedSegment>,
-    pub(super) newest: NewestSegment,
-}
-
 /// The contents of the last segment of the chain.
 pub(super) struct NewestSegment {
     pub(super) records: Option<NewestRecords>,
     /// `None` after a read error.
     pub(super) scan: Option<SegmentScan>,
-    /// Where it ends, if its successor is lost.
-    pub(super) sealed: Option<Predecessor>,
-    corrections: Vec<Correction>,
 }
 
-/// Finds the chain, and adds its defects to `store`. Returns `None` if no header is readable.
+/// Finds the chain, oldest first, and adds its defects to `store`. Returns `None` if no header is
+/// readable.
 pub(super) fn discover(
     request: Request<'_>,
     mut headers: SegmentHeaders,
     store: &mut Assessment,
-) -> Option<Chain> {
+) -> Option<(Vec<AssessedSegment>, NewestSegment)> {
     store.troubles = std::mem::take(&mut headers.troubles);
     store.headers = headers;
     let mut discovery = Discovery { request, store };
     let (segment, newest) = discovery.find_newest()?;
     let mut segments = discovery.follow(segment, &newest);
     trust_indexes(&mut segments, newest.scan.as_ref(), store.is_newest_lost);
-    Some(Chain { segments, newest })
+    Some((segments, newest))
 }
 
 /// Decides whether the replay may follow index files. An open that finds a group corrupt rebuilds
@@ -87,31 +78,31 @@ impl Discovery<'_, '_> {
     /// Reads the newest segment that shows which groups exist.
     fn find_newest(&mut self) -> Option<(AssessedSegment, NewestSegment)> {
         let mut candidates = self.store.headers.valid.values().rev().copied();
-        let (mut header, mut len) = candidates.next()?;
+        let (header, len) = candidates.next()?;
         let older = candidates.next();
-        let mut newest = self.read_newest(&header);
+        let (segment, mut newest) = self.read_newest(&header, len);
         // The end of State and a marker both record the next group number, which is at least 1.
         let lacks_groups = |scan: &mut SegmentScan| {
             header.format.lists_groups() && scan.has_gap && scan.latest.shared.next_group == 0
         };
-        if let Some(older) = older
+        if let Some((older, len)) = older
             && let Some(scan) = newest.scan.take_if(lacks_groups)
         {
             // Treat the segment as lost, as if both copies of its header were corrupt.
             self.store.defects.extend(scan.defects);
             self.store.omitted += scan.omitted;
-            (header, len) = older;
-            newest = self.read_newest(&header);
+            return Some(self.read_newest(&older, len));
         }
-        self.store.log_id = header.log_id;
-        let sealed_len = newest.sealed.map(|sealed| sealed.sealed_len);
-        let corrections = std::mem::take(&mut newest.corrections);
-        let segment = AssessedSegment::new(header, len, None);
-        Some((AssessedSegment { sealed_len, corrections, ..segment }, newest))
+        Some((segment, newest))
     }
 
-    fn read_newest(&mut self, header: &SegmentHeader) -> NewestSegment {
+    fn read_newest(
+        &mut self,
+        header: &SegmentHeader,
+        len: u64,
+    ) -> (AssessedSegment, NewestSegment) {
         let fs = self.request.fs;
+        self.store.log_id = header.log_id;
         let is_newest_file = header.id == self.store.headers.newest;
         self.store.is_newest_lost = !is_newest_file || self.check_unsealed(header).is_some();
         let end = self.store.is_newest_lost.then(|| end_without_successor(fs, header));
@@ -132,7 +123,10 @@ impl Discovery<'_, '_> {
                 }
             }
         });
-        NewestSegment { records, scan: self.value(scan), sealed, corrections }
+        let sealed_len = sealed.map(|sealed| sealed.sealed_len);
+        let segment =
+            AssessedSegment { sealed_len, corrections, ..AssessedSegment::new(*header, len, None) };
+        (segment, NewestSegment { records, scan: self.value(scan) })
     }
 
     /// Checks the index file of the newest segment. Only a sealed segment has one.
@@ -278,10 +272,8 @@ impl Discovery<'_, '_> {
                 true => "it is corrupt or describes another segment",
                 false => "it is missing",
             };
-            self.report_index(
-                sealed.id,
-                &format!("{why}: the next open rebuilds it from the segment"),
-            );
+            let detail = format!("{why}: the next open rebuilds it from the segment");
+            self.report_index(sealed.id, &detail);
         }
         Ok(())
     }

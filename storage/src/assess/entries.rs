@@ -120,13 +120,11 @@ impl Wanted<'_> {
     /// # Errors
     /// `Io`; `Corrupt` if an entry is not intact or can no longer be read; any error from `each`.
     pub(crate) fn read_stored(&self, each: EntryVisitor<'_, StoredEntry>) -> Result<()> {
-        for range in self.ranges() {
-            let wanted = [self.source.entries(range.first..=range.last)];
-            if pass::read(&wanted, &mut |(_, stored)| each(stored))?.is_break() {
-                break;
-            }
-        }
-        Ok(())
+        // `Err(None)` ends a pass without an error.
+        let mut visit = |_, stored| each(stored)?.continue_ok().map_err(|()| None);
+        let read =
+            |it: EntryRange| pass::read(&[self.source.entries(it.first..=it.last)], &mut visit);
+        self.ranges().try_for_each(read).or_else(|error: Option<Error>| error.map_or(Ok(()), Err))
     }
 
     /// Like [`Self::read_stored`], but decodes the entries.
@@ -152,11 +150,10 @@ pub(crate) fn read_unordered(
     mut each: impl FnMut(usize, Entry) -> Result<()>,
 ) -> Result<()> {
     let mut decoders = BTreeMap::new();
-    let flow = pass::read(wanted, &mut |(request, stored)| {
+    pass::read(wanted, &mut |request, stored| {
         let source = wanted[request].source;
         let decoder = decoders.entry(std::ptr::from_ref(source.store));
         let decoder = decoder.or_insert_with(|| source.store.codec.decoder());
-        each(request, source.decode(decoder, stored)?).map(ControlFlow::Continue)
-    });
-    flow.map(drop)
+        each(request, source.decode(decoder, stored)?)
+    })
 }

@@ -207,13 +207,8 @@ impl Finding {
     }
 
     /// Returns a finding for a durable batch that has a valid header but a corrupt body.
-    pub(crate) fn bad_body(
-        code: Code,
-        file: &Path,
-        batch: &FoundBatch,
-        evidence: Evidence,
-    ) -> Self {
-        Self::error(code, file, "").at_batch(batch).with_verdict(Verdict::Corrupt, evidence)
+    pub(crate) fn bad_body(code: Code, file: &Path, at: &FoundBatch, evidence: Evidence) -> Self {
+        Self::error(code, file, "").at_batch(at).with_verdict(Verdict::Corrupt, evidence)
     }
 
     /// Returns a finding for an entry that cannot be decoded.
@@ -328,31 +323,24 @@ impl Finding {
         self
     }
 
-    pub(crate) fn at(mut self, offset: u64, len: u64) -> Self {
-        self.offset = offset;
-        self.len = len;
-        self
+    pub(crate) fn at(self, offset: u64, len: u64) -> Self {
+        Self { offset, len, ..self }
     }
 
     fn at_batch(self, batch: &FoundBatch) -> Self {
         self.at(batch.offset, batch.end() - batch.offset)
     }
 
-    pub(crate) fn with_detail(mut self, detail: impl Into<String>) -> Self {
-        self.detail = detail.into();
-        self
+    pub(crate) fn with_detail(self, detail: impl Into<String>) -> Self {
+        Self { detail: detail.into(), ..self }
     }
 
-    pub(crate) fn with_verdict(mut self, verdict: Verdict, evidence: Evidence) -> Self {
-        self.verdict = Some(verdict);
-        self.evidence = Some(evidence);
-        self
+    pub(crate) fn with_verdict(self, verdict: Verdict, evidence: Evidence) -> Self {
+        Self { verdict: Some(verdict), evidence: Some(evidence), ..self }
     }
 
-    pub(crate) fn entries(mut self, indexes: Option<(Index, Index)>, term: Option<Term>) -> Self {
-        self.indexes = indexes;
-        self.term = term;
-        self
+    pub(crate) fn entries(self, indexes: Option<(Index, Index)>, term: Option<Term>) -> Self {
+        Self { indexes, term, ..self }
     }
 
     pub(crate) fn entry(self, id: EntryId) -> Self {
@@ -392,10 +380,11 @@ impl fmt::Display for Finding {
 }
 
 /// An error that prevented a file from being inspected.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadFailure {
     /// An I/O error. The rest of the file was not inspected.
+    #[error("{message}")]
     Io {
         /// The affected file or directory.
         file: PathBuf,
@@ -403,6 +392,7 @@ pub enum ReadFailure {
         message: String,
     },
     /// The file was written in a newer format than this version supports.
+    #[error("{file}: format {found} is newer than {supported}, the newest this version reads")]
     NewerFormat {
         /// The affected file.
         file: PathBuf,
@@ -431,19 +421,6 @@ impl ReadFailure {
     pub fn concerns(&self, path: &Path) -> bool {
         let (Self::Io { file, .. } | Self::NewerFormat { file, .. }) = self;
         file == path
-    }
-}
-
-impl fmt::Display for ReadFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io { message, .. } => f.write_str(message),
-            Self::NewerFormat { file, found, supported } => write!(
-                f,
-                "{}: format {found} is newer than {supported}, the newest this version reads",
-                file.display()
-            ),
-        }
     }
 }
 

@@ -8,7 +8,7 @@ use super::{
     indexed_gaps::IndexedLoss,
     ledger::{EntryLocation, EntryStatus, Ledger, Origin},
     site::Site,
-    standing::{Health, InNewest, Start},
+    standing::{Damage, InNewest, Start},
 };
 use crate::{
     batch::{
@@ -45,7 +45,8 @@ pub(crate) struct AssessedLog {
     pub(super) last_write_seq: Option<u64>,
     pub(super) start: Start,
     pub(super) in_newest: InNewest,
-    pub(super) health: Health,
+    /// Set if the group is corrupt.
+    pub(super) damage: Option<Damage>,
     /// Which parts of the hard state may have been lost.
     pub(crate) hidden: HiddenHardState,
     /// Lost batches or an unreadable State may have held newer metadata slot values.
@@ -150,19 +151,19 @@ impl AssessedLog {
 
     /// Returns the cause that a repair records if it leaves the group as it is.
     pub(crate) fn corruption(&self) -> Option<GroupCorruption> {
-        self.health.damage().map(|damage| damage.cause)
+        self.damage.map(|damage| damage.cause)
     }
 
     /// Returns whether an earlier open or repair recorded the group as corrupt in State.
     pub(crate) const fn is_marked_corrupt(&self) -> bool {
-        matches!(self.health, Health::Marked(_))
+        matches!(self.damage, Some(Damage { is_marked: true, .. }))
     }
 
     /// Takes over what the current segments record about the group from `current`.
     pub(crate) fn take_place_of(&mut self, current: &mut Self) {
         self.initial = std::mem::take(&mut current.initial);
         self.initial_write_seq = current.initial_write_seq;
-        self.health = current.health;
+        self.damage = current.damage;
     }
 
     /// Applies a Create section that shows only that the group exists, as in a full marker.
@@ -207,7 +208,8 @@ impl AssessedLog {
     pub(super) fn apply_row(&mut self, row: StateRow<LogState>, gap: Option<GapSite>) -> bool {
         let StateRow { number, key, last_write_seq, corruption, state } = row;
         self.key = (number != 0).then_some(key);
-        self.health.mark(corruption);
+        let lost_slots = self.damage.map_or(Class::Promise, |damage| damage.lost_slots);
+        self.damage = corruption.map(|cause| Damage { cause, lost_slots, is_marked: true });
         self.commit_seen = self.commit_seen.max(state.hard_state.commit);
         let is_guess = corruption.is_some_and(|found| found.reason == Reason::State);
         let is_superseded = |known: u64| {
@@ -429,7 +431,22 @@ impl AssessedLog {
     /// `Promise` unless the slot is known to be `Ordered`.
     pub(crate) fn lose_slot(&mut self, segment: SegmentId, offset: u64, class: Class) {
         self.slots_doubtful = true;
-        self.health.lose_slot(GroupCorruption { segment, offset, reason: Reason::Payload }, class);
+        let cause = GroupCorruption { segment, offset, reason: Reason::Payload };
+        let damage =
+            self.damage.get_or_insert(Damage { cause, lost_slots: class, is_marked: false });
+        if class == Class::Promise {
+            damage.lost_slots = class;
+        }
+    }
+
+    /// Records damage. An earlier cause stays.
+    pub(super) fn add_cause(&mut self, cause: GroupCorruption) -> &mut Damage {
+        self.damage.get_or_insert(Damage { cause, lost_slots: Class::Promise, is_marked: false })
+    }
+
+    /// Records damage that is worse than any earlier cause.
+    pub(super) fn replace_cause(&mut self, cause: GroupCorruption) {
+        self.add_cause(cause).cause = cause;
     }
 
     /// Confirms the entries of the latest leader that is known.

@@ -245,13 +245,11 @@ impl Judge<'_> {
         let of_group = |number, finding: Finding| {
             Defect::new(site, finding).destroying(Scope::Changes(Writers::of([number])))
         };
-        let faulty = judged.iter().filter(|defect| defect.effect != Effect::Harmless);
-        let faulty: BTreeSet<GroupNumber> = faulty
-            .filter_map(|defect| match defect.scope {
-                Scope::Payload(number, _) => Some(number),
-                _ => None,
-            })
-            .collect();
+        let live_payload = |defect: &Defect| match defect.scope {
+            Scope::Payload(number, _) if defect.effect != Effect::Harmless => Some(number),
+            _ => None,
+        };
+        let faulty: BTreeSet<GroupNumber> = judged.iter().filter_map(live_payload).collect();
         let mut defects = Vec::new();
         for (&number, group) in &self.groups {
             if let Some(indexes) = group.unlocated.filter(|_| !group.is_affected) {

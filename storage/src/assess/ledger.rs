@@ -19,7 +19,7 @@
 //!   Log Matching a confirmed entry confirms all entries before it. Except under raft-rs, tags may
 //!   tell the leaders of one term apart, so a hard state confirms only entries without a tag.
 
-pub(crate) mod accept;
+mod accept;
 mod listings;
 mod lost_removals;
 mod range;

@@ -203,9 +203,10 @@ impl<'a> Request<'a> {
         progress: &mut dyn FnMut(SegmentId, u64),
     ) -> Assessment {
         let mut store = Assessment { codec: self.codec.clone(), ..Assessment::default() };
-        let Some(chain) = discover::discover(self, headers, &mut store) else { return store };
-        replay::replay(self, &mut store, &chain, progress);
-        judge::judge(self, &mut store);
+        if let Some((chain, newest)) = discover::discover(self, headers, &mut store) {
+            replay::replay(self, &mut store, &chain, newest, progress);
+            judge::judge(self, &mut store);
+        }
         store
     }
 }

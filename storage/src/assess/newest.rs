@@ -67,7 +67,7 @@ impl NewestRecords {
     ///
     /// # Errors
     /// `Io`, also if the file has changed.
-    pub(super) fn replay(&self, mut each: impl FnMut(&Record)) -> Result<()> {
+    pub(super) fn replay(self, mut each: impl FnMut(&Record)) -> Result<()> {
         let mut again = Outline::default();
         if self.dropped.count > 0 {
             records::read(self.file.clone(), self.sealed, &self.codec, &mut |record| {

@@ -76,7 +76,7 @@ impl Prefetcher<'_> {
                 Message::End(result) => return *result,
             }
         }
-        read(self.request, segment, &mut |record| {
+        self.request.read(segment, &mut |record| {
             each(&record);
             ControlFlow::Continue(())
         })
@@ -89,16 +89,13 @@ fn send_segment(
     segment: &AssessedSegment,
     to: &SyncSender<Message>,
 ) -> ControlFlow<()> {
-    let send = |message| match to.send(message) {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(_) => ControlFlow::Break(()),
-    };
+    let send = |message| to.send(message).map_or(ControlFlow::Break(()), ControlFlow::Continue);
     let mut chunk = Vec::new();
     let mut memory = 0;
     // A long message is followed by empty ones, so that it takes its share of the channel.
     let pad =
         |memory| (1..memory / CHUNK_MEMORY).try_for_each(|_| send(Message::Records(Vec::new())));
-    let result = read(request, segment, &mut |record| {
+    let result = request.read(segment, &mut |record| {
         memory += record.memory_use();
         chunk.push(record);
         if memory < CHUNK_MEMORY {
@@ -111,16 +108,12 @@ fn send_segment(
     send(Message::End(Box::new(result)))
 }
 
-fn read(
-    request: Request<'_>,
-    segment: &AssessedSegment,
-    each: RecordVisitor<'_>,
-) -> Result<SegmentScan> {
-    let file = SegmentFile::open(request.fs, segment.header.id)?;
-    read_linked(request.fs, file, segment.link, &request.entry_codec(), each)
-}
-
 impl Request<'_> {
+    fn read(self, segment: &AssessedSegment, each: RecordVisitor<'_>) -> Result<SegmentScan> {
+        let file = SegmentFile::open(self.fs, segment.header.id)?;
+        read_linked(self.fs, file, segment.link, &self.entry_codec(), each)
+    }
+
     /// Returns the codec with which entries are checked.
     pub(super) fn entry_codec(&self) -> Codec {
         if self.depth == Depth::Entries { self.codec.clone() } else { Codec::default() }

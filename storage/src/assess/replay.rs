@@ -15,9 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     AssessedLog, AssessedSegment, Assessment, Depth, IndexUse, Request,
-    contents::GroupContents,
     defect::Defect,
-    discover::{Chain, NewestSegment},
+    discover::NewestSegment,
     finding::ReadFailure,
     group::{GapSite, HiddenHardState},
     indexed_gaps::check_rows,
@@ -39,10 +38,11 @@ use crate::{
 pub(super) fn replay(
     request: Request<'_>,
     store: &mut Assessment,
-    chain: &Chain,
+    chain: &[AssessedSegment],
+    newest: NewestSegment,
     progress: &mut dyn FnMut(SegmentId, u64),
 ) {
-    let Some((last, older)) = chain.segments.split_last() else { return };
+    let Some((last, older)) = chain.split_last() else { return };
     store.logs.insert(0, AssessedLog::unknown(0));
     let mut before = Predecessors::default();
     with_prefetch(request, older, |reader| {
@@ -51,7 +51,7 @@ pub(super) fn replay(
             progress(segment.header.id, segment.len);
         }
     });
-    SegmentReplay::new(request, store, last, before).replay_newest(&chain.newest);
+    SegmentReplay::new(request, store, last, before).replay_newest(newest);
     progress(last.header.id, last.len);
 }
 
@@ -187,9 +187,7 @@ impl<'a> SegmentReplay<'a> {
             if is_summary {
                 log.ledger.summarize();
             }
-            let contents: &mut GroupContents =
-                self.segment.groups.entry(listing.number).or_default();
-            contents.observe_listing(listing);
+            self.segment.groups.entry(listing.number).or_default().observe_listing(listing);
         }
         self.store.segments.push(AssessedSegment { is_intact: true, ..self.segment });
         Predecessors { is_complete: true, last_gap }
@@ -222,7 +220,7 @@ impl<'a> SegmentReplay<'a> {
         before
     }
 
-    fn replay_newest(mut self, newest: &NewestSegment) {
+    fn replay_newest(mut self, newest: NewestSegment) {
         for log in self.store.logs.values_mut() {
             if let Some(seq) = log.last_write_seq {
                 // The state at the end of the previous segment replaces the group's row in this
@@ -232,12 +230,11 @@ impl<'a> SegmentReplay<'a> {
             }
         }
         let replayed =
-            newest.records.iter().try_for_each(|all| all.replay(|it| self.on_record(it)));
-        let complete =
-            self.store.troubles.value(self.request.fs, replayed).and(newest.scan.as_ref());
+            newest.records.into_iter().try_for_each(|all| all.replay(|it| self.on_record(it)));
+        let complete = self.store.troubles.value(self.request.fs, replayed).and(newest.scan);
         let unread = SegmentScan::default();
-        let scan = complete.unwrap_or(&unread);
-        self.lose_slots(complete);
+        let scan = complete.as_ref().unwrap_or(&unread);
+        self.lose_slots(complete.as_ref());
         self.store.is_newest_lost |= complete.is_none();
         // If a newer segment is unreadable, the state in this one is out of date.
         if complete.is_some() && self.header.id == self.store.headers.newest {
@@ -252,7 +249,7 @@ impl<'a> SegmentReplay<'a> {
         self.store.keyless_groups = keyless.map(|log| log.number).collect();
         self.drop_destroyed_groups(scan);
         self.finish(scan);
-        self.end(complete.cloned());
+        self.end(complete);
     }
 
     /// Drops the destroyed groups, unless the damage hides which groups exist.
@@ -260,9 +257,8 @@ impl<'a> SegmentReplay<'a> {
         if scan.attribution.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some()) {
             let exists =
                 |number: GroupNumber| number == 0 || scan.latest.others.contains_key(&number);
-            self.store
-                .logs
-                .retain(|number, _| exists(*number) || self.created_in_gap.contains(number));
+            let logs = &mut self.store.logs;
+            logs.retain(|number, _| exists(*number) || self.created_in_gap.contains(number));
         }
     }
 

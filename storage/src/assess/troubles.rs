@@ -2,7 +2,7 @@
 //! may still be intact, so it must not be treated as lost.
 
 use std::{
-    io,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
 };
 
@@ -26,25 +26,22 @@ pub(crate) struct Troubles {
 #[derive(Clone, Debug)]
 struct SavedError {
     failure: ReadFailure,
-    kind: io::ErrorKind,
+    kind: ErrorKind,
     /// By this number, callers tell a shortage from an unreadable sector.
     code: Option<i32>,
 }
 
 impl SavedError {
     fn of(file: PathBuf, error: &Error) -> Self {
-        match error {
-            Error::Io { source, .. } => Self {
-                failure: ReadFailure::Io { file, message: source.to_string() },
-                kind: source.kind(),
-                code: source.raw_os_error(),
-            },
-            _ => Self {
+        let Error::Io { source, .. } = error else {
+            return Self {
                 failure: ReadFailure::new(file, error),
-                kind: io::ErrorKind::Other,
+                kind: ErrorKind::Other,
                 code: None,
-            },
-        }
+            };
+        };
+        let failure = ReadFailure::Io { file, message: source.to_string() };
+        Self { failure, kind: source.kind(), code: source.raw_os_error() }
     }
 
     fn into_error(self) -> Error {
@@ -53,11 +50,11 @@ impl SavedError {
                 Error::NewerFormat { path, found, supported }
             }
             ReadFailure::Io { file, message } => {
-                let by_kind = || io::Error::new(self.kind, message);
+                let of_system = self.code.map(io::Error::from_raw_os_error);
                 Error::io(
                     "read",
                     file,
-                    self.code.map_or_else(by_kind, io::Error::from_raw_os_error),
+                    of_system.unwrap_or_else(|| io::Error::new(self.kind, message)),
                 )
             }
         }

@@ -24,13 +24,7 @@ use bytes::Bytes;
 use self::staging::delete_staging_log;
 use crate::{
     Batch,
-    assess::{
-        Assessment,
-        ledger::{
-            Ledger,
-            accept::{accept_entry, accept_snapshot, anchor, truncate},
-        },
-    },
+    assess::{Assessment, ledger::Ledger},
     directory::{self, Inventory, list_files},
     entry::{Entry, EntryId, Index, LogId},
     error::{Error, InvalidBatch, Result, unless_lost},
@@ -268,7 +262,7 @@ impl DamagedLog {
     pub fn entry_after_gap(&self, index: Index) -> Option<EntryId> {
         let known_id = self.ledger.certain_id(index);
         let is_gap = index >= self.ledger.state.first && known_id.is_none();
-        if is_gap { anchor(&self.ledger, index) } else { None }
+        if is_gap { self.ledger.anchor(index) } else { None }
     }
 
     /// Returns whether the log needs a snapshot and has no usable one.
@@ -314,7 +308,7 @@ impl DamagedLog {
             }
             self.stage_local_entries(id.index)?;
             self.staging_log(id.index)?.append(std::slice::from_ref(entry))?;
-            accept_entry(&mut self.ledger, KnownId::Stored(id));
+            self.ledger.accept_entry(KnownId::Stored(id));
         }
         let next = self.staged.as_ref().map_or(0, Log::next_log_index);
         if let Some(committed) = self.committed.take_if(|id| id.index < next) {
@@ -349,7 +343,7 @@ impl DamagedLog {
         let log = self.salvaged.group0();
         self.ledger = log.ledger.clone();
         let first_dropped = log.safe_commit().saturating_add(1).min(self.ledger.first_unusable());
-        truncate(&mut self.ledger, first_dropped);
+        self.ledger.accept_truncation(first_dropped);
         self.committed = Some(committed);
     }
 
@@ -382,7 +376,7 @@ impl DamagedLog {
         log.write(batch.reset(next, Some(mark.id)).mark_snapshot(mark))?;
         // DURABILITY: after a restart, the repair resumes from the installed snapshot.
         log.sync()?;
-        accept_snapshot(&mut self.ledger, mark);
+        self.ledger.accept_snapshot(mark);
         self.needs_snapshot = false;
         Ok(())
     }

@@ -13,10 +13,7 @@
 //! This module does no I/O.
 
 use crate::{
-    assess::ledger::{
-        EntryStatus, Ledger,
-        accept::{accept_entry, accept_snapshot, anchor},
-    },
+    assess::ledger::{EntryStatus, Ledger},
     clients::openraft::OpenraftSlots,
     entry::{EntryId, FaultyEntry, Index},
     snapshot::continuity::KnownId,
@@ -57,7 +54,7 @@ pub(crate) fn next_want(
             let faulty = FaultyEntry::new(ours.id(from)?, crc);
             Some(MissingData::Entry(OpenraftSlots::for_peers(slots, faulty)))
         }
-        _ => Some(MissingData::Between { from, anchor: anchor(ours, from)? }),
+        _ => Some(MissingData::Between { from, anchor: ours.anchor(from)? }),
     }
 }
 
@@ -66,19 +63,19 @@ pub(crate) fn next_want(
 /// the right one.
 pub(crate) fn depends_on_termless_id(ours: &Ledger) -> bool {
     let mut unusable = ours.certain_ranges(0).filter(|range| !range.is_intact());
-    unusable.any(|range| anchor(ours, range.first).is_some_and(|id| id.term == 0))
+    unusable.any(|range| ours.anchor(range.first).is_some_and(|id| id.term == 0))
 }
 
 /// Applies the snapshot and the entries of the staging log `theirs` to `ours`.
 pub(crate) fn accept(ours: &mut Ledger, theirs: &Ledger) {
     if let Some(mark) = theirs.state.mark {
-        accept_snapshot(ours, mark);
+        ours.accept_snapshot(mark);
     }
     let mut at = theirs.state.first.max(ours.state.first);
     while at < theirs.state.next.min(ours.state.next) {
         let last = theirs.same_status_until(at).min(ours.same_status_until(at));
         if let Some(id) = theirs.id(at) {
-            accept_entry(ours, KnownId::Stored(id));
+            ours.accept_entry(KnownId::Stored(id));
         }
         at = last + 1;
     }

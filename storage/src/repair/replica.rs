@@ -26,10 +26,7 @@ use crate::{
     assess::{
         AssessedLog,
         entries::Fingerprint,
-        ledger::{
-            EntryStatus, Ledger,
-            accept::{anchor, missing_last_id},
-        },
+        ledger::{EntryStatus, Ledger},
     },
     entry::{EntryId, Index},
     envelope::Mode,
@@ -184,7 +181,7 @@ fn check_bases(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
 
 /// Checks that the logs have not committed different entries at the index of a missing last entry.
 fn check_committed_last(ours: &AssessedLog, theirs: &AssessedLog) -> Result<(), Refusal> {
-    let Some(own) = missing_last_id(&ours.ledger) else { return Ok(()) };
+    let Some(own) = ours.ledger.missing_last_id() else { return Ok(()) };
     let is_committed = ours.has_committed(own.index) && theirs.has_committed(own.index);
     match theirs.ledger.certain_id(own.index) {
         Some(other) if is_committed && other != own => Err(term_conflict(own, other)),
@@ -220,7 +217,8 @@ fn first_doubtful(
     let last_local = merged.sources.iter().rfind(|source| !source.theirs);
     let may_lack_committed = !has_current_leader(ours, theirs);
     let may_replace = !may_lack_committed && !local.hidden.vote;
-    let ends_differently = missing_last_id(ours)
+    let ends_differently = ours
+        .missing_last_id()
         .is_some_and(|own| theirs.id(own.index).is_some_and(|other| other != own));
     // Within a source, neither log changes its term.
     let unconfirmed = unconfirmed_sources(merged).map(|source| source.first).find(|&at| {
@@ -283,7 +281,7 @@ fn follows_local(ours: &Ledger, theirs: &Ledger, index: Index, agreement: Agreem
         || before.index <= committed
         || agreement.last_equal >= Some(before.index)
         || theirs.id(index).is_some_and(|copied| ours.have_same_leader(before, copied))
-        || anchor(ours, index).is_some_and(is_shared)
+        || ours.anchor(index).is_some_and(is_shared)
 }
 
 /// Checks that no copy has a later term than the local entry after it, which the replica may lack.
@@ -306,7 +304,7 @@ fn last_matched(local: &AssessedLog, theirs: &Ledger, agreement: Agreement) -> O
     let from = ours.first_unusable();
     let last_ids =
         |log| Ledger::certain_ranges(log, from).filter_map(|range| range.status.id(range.last));
-    let mut own_ids: Vec<_> = last_ids(ours).chain(missing_last_id(ours)).collect();
+    let mut own_ids: Vec<_> = last_ids(ours).chain(ours.missing_last_id()).collect();
     own_ids.extend(local.commit_in_slot);
     own_ids.sort_by_key(|id| id.index);
     let own_ids = own_ids.into_iter().filter(|id| id.term > 0);

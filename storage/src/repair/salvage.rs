@@ -8,11 +8,7 @@ mod waiting;
 
 pub(crate) use crate::assess::entries::LogSource;
 use crate::{
-    assess::{
-        AssessedLog, Assessment, Depth, Request,
-        headers::SegmentHeaders,
-        ledger::accept::{accept_snapshot, anchor},
-    },
+    assess::{AssessedLog, Assessment, Depth, Request, headers::SegmentHeaders},
     batch::{Class, SnapshotMark, change::Change, state::LogState},
     clients::{losses::RECOVERY_SLOT, openraft::OpenraftSlots},
     directory::{Inventory, list_files},
@@ -148,7 +144,7 @@ impl Assessment {
         let source = LogSource::new(fs, self, log);
         if let Some(mark) = source.covering_snapshot(names, |id| !log.may_contradict(id))? {
             let log = self.logs.get_mut(&0).expect("group 0 always exists");
-            accept_snapshot(&mut log.ledger, mark);
+            log.ledger.accept_snapshot(mark);
         }
         Ok(())
     }
@@ -174,7 +170,7 @@ impl AssessedLog {
     /// continue that. Any two committed entries belong to one history.
     pub(super) fn is_shown_to_continue(&self, id: EntryId) -> bool {
         self.ledger.continuation(id) == Continuation::Shown
-            || anchor(&self.ledger, id.index).is_some_and(|next| self.has_committed(next.index))
+            || self.ledger.anchor(id.index).is_some_and(|next| self.has_committed(next.index))
     }
 
     /// Returns whether the log follows the snapshot `id`, but not its marked one. Earlier releases

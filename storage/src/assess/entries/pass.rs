@@ -4,13 +4,13 @@
 
 use std::{
     collections::BTreeMap,
-    ops::{ControlFlow, Range, RangeInclusive},
+    ops::{Range, RangeInclusive},
     sync::Arc,
 };
 
 use bytes::Bytes;
 
-use super::{EntryVisitor, LogSource, Wanted};
+use super::{LogSource, Wanted};
 use crate::{
     assess::ledger::{EntryLocation, EntryRange, EntryStatus, Origin},
     batch::{
@@ -37,11 +37,11 @@ struct Cursor {
     location: EntryLocation,
 }
 
-/// Calls `each` with the position of the request and the entry, in file order, until it breaks.
-pub(super) fn read(
-    wanted: &[Wanted<'_>],
-    each: EntryVisitor<'_, (usize, StoredEntry)>,
-) -> Result<ControlFlow<()>> {
+/// Receives the position of a request and one of its entries.
+type Visitor<'a, E> = &'a mut dyn FnMut(usize, StoredEntry) -> Result<(), E>;
+
+/// Calls `each` for the wanted entries, in file order, until it fails.
+pub(super) fn read<E: From<Error>>(wanted: &[Wanted<'_>], each: Visitor<'_, E>) -> Result<(), E> {
     // A replica, and the files that were preserved for a corrupt group, have their own segment ids.
     // A set of files is identified by the number of the first request that reads it.
     let mut file_sets = BTreeMap::new();
@@ -52,7 +52,7 @@ pub(super) fn read(
         let files = *file_sets.entry(identity).or_insert(request);
         for range in entries.ranges() {
             let EntryStatus::Intact { location, .. } = range.status else {
-                return Err(entries.source.corrupt(Reason::Payload));
+                return Err(entries.source.corrupt(Reason::Payload).into());
             };
             let cursor = Cursor { request, number: log.number, range, location };
             segments.entry((files, location.segment)).or_default().push(cursor);
@@ -63,42 +63,39 @@ pub(super) fn read(
         let (segment, sealed_len) = source.open_segment(id)?;
         let mut pass = SegmentPass { segment: &segment, started: BTreeMap::new(), each };
         if segment.header.mode() != source.store.codec.mode() {
-            return Err(pass.corrupt(0, Reason::MixedModes));
+            return Err(pass.corrupt(0, Reason::MixedModes).into());
         }
         cursors.sort_by_key(|cursor| cursor.location.offset);
-        if pass.take_lone(&mut cursors)?.is_break() || pass.run(sealed_len, cursors)?.is_break() {
-            return Ok(ControlFlow::Break(()));
-        }
+        pass.take_lone(&mut cursors)?;
+        pass.run(sealed_len, cursors)?;
     }
-    Ok(ControlFlow::Continue(()))
+    Ok(())
 }
 
-struct SegmentPass<'a> {
+struct SegmentPass<'a, E> {
     segment: &'a SegmentFile,
     /// The cursors whose location the pass has reached, by group, next index and request.
     started: BTreeMap<(GroupNumber, Index, usize), Cursor>,
-    each: EntryVisitor<'a, (usize, StoredEntry)>,
+    each: Visitor<'a, E>,
 }
 
-impl SegmentPass<'_> {
+impl<E: From<Error>> SegmentPass<'_, E> {
     /// Passes on the entries whose batch headers are damaged, and removes their cursors.
-    fn take_lone(&mut self, cursors: &mut Vec<Cursor>) -> Result<ControlFlow<()>> {
+    fn take_lone(&mut self, cursors: &mut Vec<Cursor>) -> Result<(), E> {
         for &Cursor { request, range, location, .. } in &*cursors {
             let Origin::Lone(lone) = location.origin else { continue };
             let payload = self.segment.read_lone(location.offset, lone)?;
             let Some((id, payload)) = range.status.id(range.first).zip(payload) else {
-                return Err(self.corrupt(location.offset, Reason::Payload));
+                return Err(self.corrupt(location.offset, Reason::Payload).into());
             };
-            if (self.each)((request, StoredEntry::plain(Entry { id, payload })))?.is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+            (self.each)(request, StoredEntry::plain(Entry { id, payload }))?;
         }
         cursors.retain(|cursor| !cursor.range.is_lone());
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     /// `cursors` is sorted by offset.
-    fn run(&mut self, sealed_len: Option<u64>, cursors: Vec<Cursor>) -> Result<ControlFlow<()>> {
+    fn run(&mut self, sealed_len: Option<u64>, cursors: Vec<Cursor>) -> Result<(), E> {
         let segment = self.segment;
         let mut context = segment.read_context(sealed_len);
         context.end = context.end.min(self.known_end(&cursors)?.unwrap_or(u64::MAX));
@@ -110,18 +107,16 @@ impl SegmentPass<'_> {
             // This skips the gaps in which only other groups have lost batches.
             let found = next_batch(&mut reader, &context, offset.max(start));
             let Some(at) = found.map_err(|e| segment.io(e))? else {
-                return Err(self.corrupt(start, Reason::BatchHead));
+                return Err(self.corrupt(start, Reason::BatchHead).into());
             };
             while let Some(cursor) = waiting.next_if(|it| it.location.offset <= at.offset) {
                 self.keep(cursor);
             }
             let bytes = reader.get(at.offset, at.header.len()).map_err(|e| segment.io(e))?;
-            if self.visit(&at, bytes)?.is_break() {
-                return Ok(ControlFlow::Break(()));
-            }
+            self.visit(&at, bytes)?;
             offset = at.end();
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     /// Returns where reading ahead can stop, if each range is a refill or a rewrite, and so lies in
@@ -142,14 +137,14 @@ impl SegmentPass<'_> {
 
     /// Passes on the entries of a batch. It follows the order of the sections, so that each block
     /// is decompressed once.
-    fn visit(&mut self, at: &FoundBatch, bytes: &[u8]) -> Result<ControlFlow<()>> {
+    fn visit(&mut self, at: &FoundBatch, bytes: &[u8]) -> Result<(), E> {
         let mut by_group: BTreeMap<GroupNumber, Vec<Section<'_>>> = BTreeMap::new();
         let mut in_order = Vec::new();
         // The multi-group decoder also reads single-log batches, as sections of group 0.
         for section in GroupSections::of(&at.header, bytes) {
             let Ok(GroupSection { number, body, .. }) = section else {
                 // The assessment has treated a malformed batch as a gap.
-                return Ok(ControlFlow::Continue(()));
+                return Ok(());
             };
             if let Some((first, last)) = indexes_in(&body).map(RangeInclusive::into_inner) {
                 in_order.push((number, first, 0)..=(number, last, usize::MAX));
@@ -162,12 +157,10 @@ impl SegmentPass<'_> {
             for key in due {
                 let cursor = self.started.remove(&key).expect("only its own step moves a cursor");
                 let sections = &by_group[&cursor.number];
-                if self.advance(cursor, at, sections, &mut payloads)?.is_break() {
-                    return Ok(ControlFlow::Break(()));
-                }
+                self.advance(cursor, at, sections, &mut payloads)?;
             }
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     /// Passes on the next entries of `cursor`, as far as its group's `sections` hold them.
@@ -177,24 +170,23 @@ impl SegmentPass<'_> {
         at: &FoundBatch,
         sections: &[Section<'_>],
         payloads: &mut Payloads<'_>,
-    ) -> Result<ControlFlow<()>> {
+    ) -> Result<(), E> {
         let origin = cursor.location.origin;
         while let Some(id) = cursor.range.status.id(cursor.range.first)
             && let Some(Payload { body, crc, checksum }) = find_payload(sections, id, origin)
         {
             let payload = payloads.get(body).filter(|payload| crc32fast::hash(payload) == crc);
             let Some(payload) = payload.map(Bytes::copy_from_slice) else {
-                return Err(self.corrupt(at.offset, Reason::Payload));
+                return Err(self.corrupt(at.offset, Reason::Payload).into());
             };
-            let stored = StoredEntry { entry: Entry { id, payload }, checksum };
-            let flow = (self.each)((cursor.request, stored))?;
-            if flow.is_break() || id.index == cursor.range.last {
-                return Ok(flow);
+            (self.each)(cursor.request, StoredEntry { entry: Entry { id, payload }, checksum })?;
+            if id.index == cursor.range.last {
+                return Ok(());
             }
             cursor.range.first += 1;
         }
         self.keep(cursor);
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     fn corrupt(&self, offset: u64, reason: Reason) -> Error {

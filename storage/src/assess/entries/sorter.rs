@@ -10,7 +10,6 @@
 use std::{
     collections::BTreeMap,
     io::{self, BufReader, BufWriter, Read, Write},
-    ops::ControlFlow,
     sync::Arc,
 };
 
@@ -269,11 +268,8 @@ impl<'a> Sorter<'a> {
             total += size;
             total > capacity
         };
-        self.sizes
-            .iter()
-            .skip(first)
-            .position(exceeds)
-            .map_or(self.wanted.len(), |at| first + at + 1)
+        let found = self.sizes.iter().skip(first).position(exceeds);
+        found.map_or(self.wanted.len(), |at| first + at + 1)
     }
 
     /// Makes a pass for the entry `index` of the request `first`, and for those that follow it.
@@ -291,7 +287,7 @@ impl<'a> Sorter<'a> {
         sizes.resize(wanted.len(), 0);
         sizes[first..end].fill(0);
         let mut used = 0;
-        let flow = pass::read(&wanted[first..end], &mut |(request, stored)| {
+        pass::read(&wanted[first..end], &mut |request, stored| {
             used += size(&stored);
             sizes[first + request] += size(&stored) as u64;
             memory.insert(((first + request) as u64, stored.entry.id.index), stored);
@@ -309,8 +305,7 @@ impl<'a> Sorter<'a> {
                     None => used -= memory.pop_last().map_or(0, |(_, last)| size(&last)),
                 }
             }
-            Ok(ControlFlow::Continue(()))
-        });
-        flow.map(drop)
+            Ok(())
+        })
     }
 }

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::{EntryRange, EntryStatus, Ledger, SuspectRange, accept::anchor};
+use super::{EntryRange, EntryStatus, Ledger, SuspectRange};
 use crate::{
     assess::site::Site,
     batch::{BATCH_HEADER_LEN, change::Change, entry_len, slots::Slots},
@@ -28,7 +28,7 @@ impl Ledger {
                 && self.have_same_leader(own, last)
         };
         self.is_end_lost
-            && anchor(self, id.index).is_none()
+            && self.anchor(id.index).is_none()
             && (last.term < id.term || self.id(id.index).is_some_and(is_replaced))
     }
 

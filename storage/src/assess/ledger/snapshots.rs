@@ -1,7 +1,7 @@
 //! Supplies a ledger's ids to [`continuity`](crate::snapshot::continuity), which compares them with
 //! those of a snapshot or of another log.
 
-use super::{Ledger, accept::anchor};
+use super::Ledger;
 use crate::{
     entry::{EntryId, Index},
     snapshot::continuity::{Continuation, KnownId, LogStart, Tags},
@@ -47,7 +47,7 @@ impl Ledger {
 
     /// Returns what the entries from the end of the snapshot `id` on show about their history.
     pub(crate) fn continuation(&self, id: EntryId) -> Continuation {
-        self.tags().continuation(KnownId::Covered(id), anchor(self, id.index).map(KnownId::Stored))
+        self.tags().continuation(KnownId::Covered(id), self.anchor(id.index).map(KnownId::Stored))
     }
 
     /// Returns whether the surviving records allow that the log holds or has trimmed the last entry

@@ -79,7 +79,7 @@ fn a_state_with_another_last_entry_shows_that_the_suspect_one_was_replaced() {
     let mut ledger = with_gap();
     let last = Some(EntryId::new(8, 3));
     assert!(ledger.reconcile(&LogState { next: 9, last, ..LogState::new(1) }));
-    assert_eq!((ledger.id(8), accept::missing_last_id(&ledger)), (None, last));
+    assert_eq!((ledger.id(8), ledger.missing_last_id()), (None, last));
     assert_eq!(ledger.first_unusable(), 4, "the entries before it stay suspect");
 }
 

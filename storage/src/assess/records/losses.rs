@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::{SegmentScan, read_linked};
 use crate::{
     assess::{
-        chain::{Link, Writers, observe_successor},
+        chain::{Link, Writers, last_write_seqs},
         defect::{Defect, Scope},
         finding::{Code, Finding},
         site::Site,
@@ -20,7 +20,6 @@ use crate::{
     segment::{
         file::SegmentFile,
         header::{Predecessor, SegmentHeader},
-        segment_path,
         verdict::Verdict,
     },
 };
@@ -66,14 +65,19 @@ impl SegmentScan {
     ) -> Result<()> {
         if self.attribution.first_unattributed().is_some() {
             let mut attribution = self.attribution.clone();
-            observe_successor(fs, link.successor, &mut attribution)?;
+            // The next State shows which groups wrote in the gaps that no later marker covers.
+            if let Some(rows) = last_write_seqs(fs, link.successor)? {
+                attribution.begin_segment();
+                rows.into_iter().for_each(|(number, seq)| attribution.observe_row(number, seq));
+                attribution.end_state();
+            }
             self.attribute_gaps(&file.header, Some(&attribution));
         }
         let Predecessor { id, sealed_len, last_seq, .. } = link.record;
         if file.len < sealed_len {
             let writers = Writers::after(fs, self.last_whole_seq, link)?;
             let writers = writers.and(self.cut_rewrites.iter().copied());
-            self.defects.push(cut_short(fs, &file.header, file.len, link, writers));
+            self.defects.push(cut_short(file, link, writers));
         }
         let seq = self.ending.seq;
         if seq != last_seq && self.ending.verdict != Verdict::Corrupt {
@@ -92,20 +96,14 @@ impl SegmentScan {
     }
 }
 
-/// Returns the defect of a sealed segment whose file has only `len` bytes.
-fn cut_short(
-    fs: &dyn Fs,
-    header: &SegmentHeader,
-    len: u64,
-    link: &Link,
-    writers: Writers,
-) -> Defect {
+/// Returns the defect of a sealed segment whose file is shorter than `link` records.
+fn cut_short(file: &SegmentFile, link: &Link, writers: Writers) -> Defect {
+    let SegmentFile { ref header, ref path, len, .. } = *file;
     let Link { successor, record: Predecessor { id, sealed_len, .. } } = *link;
     let detail = format!(
         "the file has {len} bytes, but segment {successor} records that {sealed_len} were durable"
     );
-    let finding =
-        Finding::error(Code::W302, segment_path(fs, id), detail).at(len, sealed_len - len);
+    let finding = Finding::error(Code::W302, path, detail).at(len, sealed_len - len);
     let defect = match header.confines_damage() {
         true => Defect::within(id, finding),
         // A single log can use no part of the file.

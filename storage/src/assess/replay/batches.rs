@@ -13,7 +13,6 @@ use crate::{
         ledger::{EntryLocation, Origin},
         records::{Batch, FaultyPayload, Record},
         site::Site,
-        standing::Health,
     },
     batch::{
         Class, PAGE, SlotId,
@@ -183,7 +182,7 @@ impl SegmentReplay<'_> {
                 continue;
             }
             // The marker repeats the `Promise` slots whose values were corrupt.
-            if let Health::Damaged(damage) = &mut log.health {
+            if let Some(damage) = &mut log.damage {
                 damage.lost_slots = Class::Ordered;
             }
             for (_, class) in self.bad_slots.range_mut((*number, 0)..=(*number, u64::MAX)) {
@@ -254,10 +253,8 @@ impl SegmentReplay<'_> {
         let path = segment_path(self.request.fs, self.header.id);
         let mut finding = Finding::error(code, path, detail).for_group(number).at(batch.offset, 0);
         if let Change::Entries(run) = change {
-            finding = finding.entries(
-                Some((run.first.index, run.last().index - batch.joined_count)),
-                Some(run.first.term),
-            );
+            let last = run.last().index - batch.joined_count;
+            finding = finding.entries(Some((run.first.index, last)), Some(run.first.term));
         }
         let scope = match code {
             Code::W402 => Scope::Contradiction(number),
@@ -295,11 +292,8 @@ impl SegmentReplay<'_> {
             RewriteRecord::Entries(..) => ledger.record_rewrite(&run, segment, offset),
             RewriteRecord::Lost(_, id, lost) => {
                 let location = EntryLocation { segment, offset, origin: Origin::Rewrite };
-                ledger.mark_bad_payload(
-                    id,
-                    lost.checksum.map(|sum| codec.plain_crc(sum)),
-                    location,
-                );
+                let crc = lost.checksum.map(|sum| codec.plain_crc(sum));
+                ledger.mark_bad_payload(id, crc, location);
             }
         }
         if !is_marked_corrupt {

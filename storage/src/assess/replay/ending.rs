@@ -152,12 +152,12 @@ impl SegmentReplay<'_> {
         let mut is_end_lost = log.is_marked_corrupt();
         match impact {
             GapImpact::Affected(gap) | GapImpact::Unknown(gap) if may_hide_vote => {
-                log.health.replace_cause(GroupCorruption::of_gap(&gap));
+                log.replace_cause(GroupCorruption::of_gap(&gap));
                 is_end_lost = true;
             }
             GapImpact::Affected(LostRange { segment, from: offset, .. }) => {
                 let reason = if log.has_state() { Reason::MissingBatch } else { Reason::State };
-                log.health.add_cause(GroupCorruption { segment, offset, reason });
+                log.add_cause(GroupCorruption { segment, offset, reason });
                 is_end_lost |= unattributed.is_some();
             }
             GapImpact::Unknown(_) | GapImpact::Unaffected => {}
@@ -171,13 +171,9 @@ impl SegmentReplay<'_> {
             && log.unmarked_in != Some(newest);
         if may_hide_mark && let Some(offset) = self.state_gap {
             // A repair stores this cause, from which the next one infers the same doubt.
-            log.health.replace_cause(GroupCorruption {
-                segment: newest,
-                offset,
-                reason: Reason::State,
-            });
+            log.replace_cause(GroupCorruption { segment: newest, offset, reason: Reason::State });
         }
-        if let Some(Damage { cause, lost_slots }) = log.health.damage() {
+        if let Some(Damage { cause, lost_slots, .. }) = log.damage {
             let GroupCorruption { segment, reason, .. } = cause;
             log.hidden = hidden_by(CauseEvidence {
                 reason,

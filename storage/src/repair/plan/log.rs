@@ -16,10 +16,7 @@ use bytes::Bytes;
 
 use self::strategies::Scope;
 use crate::{
-    assess::{
-        AssessedLog,
-        ledger::{Ledger, accept::accept_snapshot},
-    },
+    assess::{AssessedLog, ledger::Ledger},
     batch::{Class, Slot, SnapshotMark, groups::GroupNumber, state::LogState},
     clients::records_stale_slots,
     entry::{EntryId, Index},
@@ -355,7 +352,7 @@ impl LogPlanner<'_> {
         plan_rest: impl FnOnce(&LogPlanner<'_>) -> Result<LogPlan, RepairError>,
     ) -> Result<LogPlan, RepairError> {
         let old = &self.ours.log.ledger.state;
-        accept_snapshot(&mut log.ledger, mark);
+        log.ledger.accept_snapshot(mark);
         // Unlike the application's trim, this one does not clear `maybe_lost`.
         log.ledger.state.copy_losses_from(old);
         let mut plan = plan_rest(&self.with_log(&log))?;

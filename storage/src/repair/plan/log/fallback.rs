@@ -12,13 +12,7 @@ use std::ops::RangeInclusive;
 
 use super::{LogPlan, LogPlanner, Scope};
 use crate::{
-    assess::{
-        AssessedLog,
-        ledger::{
-            Ledger,
-            accept::{anchor, truncate},
-        },
-    },
+    assess::{AssessedLog, ledger::Ledger},
     batch::SnapshotMark,
     entry::{EntryId, Index},
     error::Result,
@@ -137,7 +131,7 @@ impl LogPlanner<'_> {
     pub(super) fn plan_with_committed_tail(&self) -> Result<LogPlan, RepairError> {
         let (from, last) = self.committed_by_replica().into_inner();
         let mut log = self.ours.log.clone();
-        truncate(&mut log.ledger, from);
+        log.ledger.accept_truncation(from);
         // The planning copies the committed entries that a log lacks.
         log.ledger.state.hard_state.commit = last;
         Ok(LogPlan { replaced_from: Some(from), ..self.with_log(&log).plan_improved()? })
@@ -163,7 +157,7 @@ impl LogPlanner<'_> {
     ) -> Result<Option<LogPlan>, RepairError> {
         let Some(theirs) = self.offline_replica() else { return Ok(None) };
         let mut log = theirs.log.clone();
-        truncate(&mut log.ledger, index);
+        log.ledger.accept_truncation(index);
         let planner = LogPlanner { theirs: Some(LogSource { log: &log, ..theirs }), ..*self };
         let own = planner.plan_direct()?;
         // Only a snapshot of shared entries leaves the local ones from `index` on in place.
@@ -235,10 +229,10 @@ pub(super) fn is_shown_to_continue(
     id: EntryId,
 ) -> Result<bool> {
     let ledger = &ours.log.ledger;
-    let unconfirmed = anchor(ledger, id.index).filter(|_| !ours.log.is_shown_to_continue(id));
+    let unconfirmed = ledger.anchor(id.index).filter(|_| !ours.log.is_shown_to_continue(id));
     let Some(next) = unconfirmed else { return Ok(true) };
     if next.term == 0
-        && let Some(later) = anchor(ledger, id.index.saturating_add(1))
+        && let Some(later) = ledger.anchor(id.index.saturating_add(1))
     {
         // The replica may have trimmed the snapshot's last entry, and then has no payload for it.
         return is_in_replica(ours, theirs, KnownId::Stored(later));

@@ -8,7 +8,6 @@
 
 use super::{LogPlan, LogPlanner, fallback::is_shown_to_continue};
 use crate::{
-    assess::ledger::accept::anchor,
     batch::{SnapshotMark, state::LogState},
     clients::openraft::OpenraftSlots,
     entry::{EntryId, Index},
@@ -168,7 +167,7 @@ impl LogPlanner<'_> {
     /// holds committed state, but it can exist without ever having been installed.
     fn continues(&self, id: EntryId) -> bool {
         let log = self.ours.log;
-        let next = anchor(&log.ledger, id.index).map(KnownId::Stored);
+        let next = log.ledger.anchor(id.index).map(KnownId::Stored);
         let is_in_replica = |id: KnownId| {
             id.id().term > 0 && self.theirs.and_then(|it| it.log.ledger.has_entry(id)) == Some(true)
         };

@@ -3,7 +3,7 @@
 
 use super::{LogPlan, LogPlanner, not_in_log};
 use crate::{
-    assess::ledger::{EntryStatus, accept::anchor},
+    assess::ledger::EntryStatus,
     batch::state::LogState,
     entry::{EntryId, Index},
     repair::{Refusal, RepairError},
@@ -66,7 +66,7 @@ impl LogPlanner<'_> {
             )));
         }
         let last = from - 1;
-        let termless = ledger.id(last).or(anchor(ledger, from)).filter(|id| id.term == 0);
+        let termless = ledger.id(last).or(ledger.anchor(from)).filter(|id| id.term == 0);
         let known = ledger.known_id(last).map(KnownId::id);
         known.or(termless.map(|_| EntryId::new(last, 0))).ok_or_else(|| {
             Refusal::Hopeless(format!("the term of entry {last} is lost: trim further, or repair"))

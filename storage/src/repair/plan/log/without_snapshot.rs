@@ -10,7 +10,7 @@ use super::{
     fallback::{check_may_follow, is_shown_to_continue},
 };
 use crate::{
-    assess::{AssessedLog, ledger::accept::accept_entry, site::Site},
+    assess::{AssessedLog, site::Site},
     batch::state::LogState,
     entry::EntryId,
     repair::{RepairError, salvage::LogSource},
@@ -86,7 +86,7 @@ impl LogPlanner<'_> {
             return Ok(own);
         }
         let mut log = ours.clone();
-        accept_entry(&mut log.ledger, KnownId::Covered(prev));
+        log.ledger.accept_entry(KnownId::Covered(prev));
         log.ledger.repeat_trim(prev.index + 1, Some(prev));
         let Some(plan) = self.plan_if_complete(&log)? else { return Ok(own) };
         let first = own.trimmed.map_or(ours.ledger.state.first, |lost| lost.first);
