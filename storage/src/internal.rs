@@ -7,7 +7,7 @@ pub use crate::fs::windows::rename;
 #[cfg(feature = "tools")]
 pub use crate::{
     backup::source::{describe_files, pin},
-    repair::{acknowledge::acknowledge_losses, inherit::inherit_losses},
+    repair::losses::{acknowledge_losses, inherit_losses},
 };
 pub use crate::{
     clients::{is_companion, openraft::OpenraftSlots},

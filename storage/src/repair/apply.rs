@@ -34,6 +34,7 @@ use crate::{
         copy::copy_groups,
         opened::open_once,
         plan::{LogPlan, PlanMode, RepairWork, SegmentSpec, findings_by_file},
+        replica::Source,
         salvage::LogSource,
     },
     snapshot::SnapshotStore,
@@ -191,9 +192,7 @@ fn remove_temporary_files(fs: &dyn Fs, found: &Inventory) {
 /// Checks that the digest matches, that repair is possible and that any loss was accepted.
 fn check_preconditions(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusal> {
     if let Some(given) = how.digest.filter(|given| **given != *plan.digest) {
-        let given = given.to_owned();
-        let now = plan.digest.clone();
-        return Err(Refusal::PlanChanged { given, now });
+        return Err(Refusal::PlanChanged { given: given.to_owned(), now: plan.digest.clone() });
     }
     if let Some(why) = &plan.hopeless {
         return Err(Refusal::Hopeless(why.clone()));
@@ -215,9 +214,8 @@ fn check_preconditions(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusa
 impl Plan {
     /// Returns the names of the files to quarantine.
     pub(crate) fn quarantined(&self) -> impl Iterator<Item = &String> {
-        self.steps
-            .iter()
-            .filter_map(|step| if let Step::Quarantine(name) = step { Some(name) } else { None })
+        let steps = self.steps.iter();
+        steps.filter_map(|step| if let Step::Quarantine(name) = step { Some(name) } else { None })
     }
 }
 
@@ -321,12 +319,8 @@ impl Rebuild<'_> {
     fn wanted(&self, log: &LogPlan) -> Vec<Wanted<'_>> {
         let store = &self.work.local;
         let ours = LogSource::new(self.from, store, &store.logs[&log.number]);
-        let mut wanted = Vec::new();
-        for source in &log.sources {
-            let from = self.in_replica(log).filter(|_| source.theirs).unwrap_or(ours);
-            wanted.push(from.entries(source.first..=source.last));
-        }
-        wanted
+        let from = |it: &Source| self.in_replica(log).filter(|_| it.theirs).unwrap_or(ours);
+        log.sources.iter().map(|source| from(source).entries(source.first..=source.last)).collect()
     }
 
     /// Returns a reader of all sources, unless reading them in turn already makes a single pass.
@@ -373,23 +367,22 @@ impl Rebuild<'_> {
     ) -> Result<()> {
         let store = &self.work.local;
         let log_id = store.log_id.of_group(log.number);
+        let encode = |entry: Entry| -> Result<StoredEntry> {
+            let Stored { envelope, checksum } = store.codec.encode_entry(log_id, &entry)?;
+            Ok(StoredEntry { entry: Entry { payload: envelope, ..entry }, checksum })
+        };
         let wanted = self.wanted(log);
         let state = &mut log.state;
         state.next = log.write_from;
         for (source, entries) in log.sources.iter().zip(wanted) {
             for index in (state.next..source.first).take_while(|_| log.emptied_count > 0) {
-                let entry = Entry::new(index, 0, Vec::new());
-                let Stored { envelope, checksum } = store.codec.encode_entry(log_id, &entry)?;
-                let entry = Entry { payload: envelope, ..entry };
-                writer.append(log.new_number, StoredEntry { entry, checksum })?;
+                writer.append(log.new_number, encode(Entry::new(index, 0, Vec::new()))?)?;
             }
             let mut decoder = entries.source.store.codec.decoder();
             let mut append = |mut stored: StoredEntry| {
                 if source.theirs {
                     // The replica may have another mode, and has another key.
-                    let entry = entries.source.decode(&mut decoder, stored)?;
-                    let Stored { envelope, checksum } = store.codec.encode_entry(log_id, &entry)?;
-                    stored = StoredEntry { entry: Entry { payload: envelope, ..entry }, checksum };
+                    stored = encode(entries.source.decode(&mut decoder, stored)?)?;
                 }
                 let id = stored.entry.id;
                 state.next = id.index + 1;

@@ -194,10 +194,8 @@ impl DamagedLog {
     /// index could cover entries that the lost batches replaced.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
-        HardState {
-            commit: self.salvaged.group0().safe_commit(),
-            ..self.salvaged.group0().ledger.state.hard_state
-        }
+        let log = self.salvaged.group0();
+        HardState { commit: log.safe_commit(), ..log.ledger.state.hard_state }
     }
 
     /// Returns the value of a metadata slot. Unless its class is `Promise`, it may be out of date.
@@ -219,15 +217,13 @@ impl DamagedLog {
     /// have acknowledged them.
     #[must_use]
     pub fn lost_end(&self) -> bool {
-        let last =
-            self.ledger.state.next.checked_sub(1).filter(|last| *last >= self.ledger.state.first);
+        let (log, state) = (self.salvaged.group0(), &self.ledger.state);
+        let last = state.next.checked_sub(1).filter(|last| *last >= state.first);
         let is_staged = |last| self.staged.as_ref().is_some_and(|log| log.next_log_index() > last);
         // The damage may also have destroyed an unproven tail. A commit index past the end shows
         // that committed entries were lost earlier.
-        let committed = self.salvaged.group0().commit_seen;
-        let is_short = committed >= self.ledger.state.next && !is_staged(committed);
-        let is_end_unknown =
-            self.ledger.is_end_lost || self.salvaged.group0().unproven.is_some() || is_short;
+        let is_short = log.commit_seen >= state.next && !is_staged(log.commit_seen);
+        let is_end_unknown = self.ledger.is_end_lost || log.unproven.is_some() || is_short;
         is_end_unknown
             || last.is_some_and(|last| self.ledger.certain_id(last).is_none() && !is_staged(last))
     }
@@ -268,10 +264,11 @@ impl DamagedLog {
     /// Returns whether the log needs a snapshot and has no usable one.
     fn is_snapshot_lost(&self, names: &Inventory) -> Result<bool> {
         let state = &self.salvaged.group0().ledger.state;
-        let is_needed = state.first > 1 || state.prev.is_some();
         // A log that still starts with its first entry can do without its snapshot.
-        let mark = if is_needed { state.mark } else { None };
-        let is_lost = match mark {
+        if state.first <= 1 && state.prev.is_none() {
+            return Ok(false);
+        }
+        Ok(match state.mark {
             // A trim has survived, but not the newer mark that preceded it.
             Some(mark) if leaves_gap(mark.id, state.first) => {
                 let source = LogSource::new(&*self.fs, &self.salvaged, self.salvaged.group0());
@@ -283,8 +280,7 @@ impl DamagedLog {
                 unless_lost(usable)?.is_none()
             }
             None => self.salvaged.group0().is_stateless(),
-        };
-        Ok(is_needed && is_lost)
+        })
     }
 
     /// Stores entries received from a peer. They must be in order, starting at the first requested

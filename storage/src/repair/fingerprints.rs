@@ -73,7 +73,9 @@ pub(super) fn fingerprints(
     log: LogSource<'_>,
     indexes: RangeInclusive<Index>,
 ) -> Result<Vec<Fingerprint>> {
-    if let Some(known) = log.fingerprints.and_then(|known| look_up(known, &indexes)) {
+    if let Some(known) =
+        log.fingerprints.and_then(|known| look_up(known, *indexes.start(), *indexes.end()))
+    {
         return Ok(known.to_vec());
     }
     let mut run = Vec::new();
@@ -84,11 +86,8 @@ pub(super) fn fingerprints(
     Ok(run)
 }
 
-fn look_up<'a>(
-    known: &'a Fingerprints,
-    indexes: &RangeInclusive<Index>,
-) -> Option<&'a [Fingerprint]> {
-    let (first, run) = known.range(..=*indexes.start()).next_back()?;
-    let position = |index: &Index| usize::try_from(index - first).ok();
-    run.get(position(indexes.start())?..=position(indexes.end())?)
+fn look_up(known: &Fingerprints, first: Index, last: Index) -> Option<&[Fingerprint]> {
+    let (start, run) = known.range(..=first).next_back()?;
+    let position = |index: Index| usize::try_from(index - start).ok();
+    run.get(position(first)?..=position(last)?)
 }

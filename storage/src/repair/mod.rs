@@ -79,7 +79,6 @@
 //! matched by its id alone. A slot that fails is removed, and no older value is substituted. The
 //! log then records a lost vote.
 
-pub(crate) mod acknowledge;
 mod apply;
 mod backup;
 mod build;
@@ -88,7 +87,7 @@ mod copy;
 mod damaged_log;
 mod fingerprints;
 mod format;
-pub(crate) mod inherit;
+pub(crate) mod losses;
 mod next_steps;
 mod opened;
 mod peer_entries;

@@ -18,17 +18,15 @@ use bytes::Bytes;
 use crate::{
     assess::{AssessedLog, Assessment},
     batch::{Class, state::LogState},
-    envelope::Encoding,
     error::{Error, Result},
     fs::Fs,
     hard_state::data_loss::{DataLoss, InheritedLoss},
-    inspect::envelopes::options_for,
     log::{Log, groups::Groups},
     open::report::RecoveryReport,
     options::Options,
     repair::{
         RepairError,
-        inherit::inherit_losses,
+        losses::{inherit_losses, offline_options},
         plan::{LogPlan, RepairWork},
     },
 };
@@ -78,14 +76,6 @@ pub(super) fn open_log(
     }
     log.close()?;
     Err(diverged(fs, offline_options(&work.local.codec.encoding(), options), &differences))
-}
-
-/// Returns the options with which a tool opens a directory that has this encoding.
-pub(super) fn offline_options(encoding: &Encoding, options: &Options) -> Options {
-    let mut options = options_for(encoding, options).background(false);
-    options.open_arguments.keeps_backup_marker = true;
-    // Only the application knows how many snapshots it keeps, and no plan lists their deletion.
-    options.snapshots_kept(usize::MAX)
 }
 
 /// Records the losses that `differences` imply, and returns the error that describes them.

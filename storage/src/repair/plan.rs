@@ -210,13 +210,9 @@ impl Planner<'_> {
         let rebuilds_selected = self.must_rebuild_selected()?;
         let is_whole_store = log.number == 0 && !self.repair_options.is_manual_edit();
         let restores_others = is_whole_store && plan.groups.iter().any(|g| g.obstacle.is_some());
-        let replica = match self.repair_options.replica {
-            Some(fs) if rebuilds_selected || restores_others => {
-                Some(read_replica(fs, self.options)?)
-            }
-            // A replica is read only if some log needs it.
-            _ => None,
-        };
+        // A replica is read only if some log needs it.
+        let replica = self.repair_options.replica.filter(|_| rebuilds_selected || restores_others);
+        let replica = replica.map(|fs| read_replica(fs, self.options)).transpose()?;
         if let Some(replica) = &replica {
             plan.replica_only_groups = self.replica_only_groups(replica);
         }
@@ -391,12 +387,9 @@ impl Planner<'_> {
         let is_replaced = |id: &SegmentId| {
             (*id >= oldest && Some(*id) > write.kept) || store.foreign.contains(id)
         };
-        let keyless = if self.mode.rewrite_all {
-            // `recover` leaves the directory as it is, and so drops no group.
-            BTreeSet::new()
-        } else {
-            store.keyless_groups.clone()
-        };
+        // `recover` leaves the directory as it is, and so drops no group.
+        let mut keyless = store.keyless_groups.clone();
+        keyless.retain(|_| !self.mode.rewrite_all);
         let files = self.inventory.snapshot_files().map(|(name, _)| name);
         let orphans = files.filter(|name| keyless.contains(&name.group));
         let orphans: Vec<_> = orphans.map(|name| name.file_name()).collect();

@@ -4,10 +4,7 @@
 //! INVARIANT: the reader returns neither the payload nor the id of an entry that a lost batch may
 //! have replaced.
 
-use std::{
-    collections::{BTreeMap, btree_map::Entry},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     assess::{
@@ -16,9 +13,8 @@ use crate::{
     },
     error::Result,
     fs::Fs,
-    group::GroupEntry,
     group::{
-        Version,
+        GroupEntry, Version,
         index::{EntryIndex, IndexRow, TermRun},
     },
     layout::SegmentId,
@@ -36,18 +32,15 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Assessment, options: &Options) -> Resu
     let mut segments: BTreeMap<SegmentId, Arc<Segment>> = BTreeMap::new();
     // Opens each segment file once, however many ranges of entries it stores.
     let mut open_segment = |id: SegmentId| -> Result<Arc<Segment>> {
-        let vacant = match segments.entry(id) {
-            Entry::Occupied(opened) => return Ok(Arc::clone(opened.get())),
-            Entry::Vacant(vacant) => vacant,
-        };
+        if let Some(opened) = segments.get(&id) {
+            return Ok(Arc::clone(opened));
+        }
         let corrections = store.segment(id).map_or(&[][..], |found| &found.corrections);
-        let SegmentFile { file, path, header, len, .. } =
-            SegmentFile::open(fs, id)?.corrected(corrections);
-        let segment = Segment::new(header, file, path, 0, len);
+        let segment = SegmentFile::open(fs, id)?.corrected(corrections).into_segment(0);
         if let Some(sealed) = store.segment(id).and_then(|found| found.sealed()) {
             segment.seal(sealed.sealed_len, sealed.last_seq);
         }
-        Ok(Arc::clone(vacant.insert(Arc::new(segment))))
+        Ok(Arc::clone(segments.entry(id).or_insert(Arc::new(segment))))
     };
     let ledger = &store.group0().ledger;
     let mut readable_rows = Vec::new();
@@ -78,9 +71,7 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Assessment, options: &Options) -> Resu
     state.hard_state.commit = store.group0().safe_commit();
     let version = Arc::new(Version { state, index, seq: store.last_seq });
     let options = options.clone().on_damage(OnDamage::Faulty);
-    let root = fs.root().to_path_buf();
-    let codec = store.codec.clone();
-    let shared = Arc::new(ReadShared::new(root, &options, codec));
+    let shared = Arc::new(ReadShared::new(fs.root().to_path_buf(), &options, store.codec.clone()));
     let group = GroupEntry { number: 0, key: 0, corruption: None, version };
     Ok(LogReader { published: Arc::new(PublishedLog::new(group, shared)) })
 }

@@ -22,7 +22,7 @@ use crate::{
         Plan, Refusal, RepairError, RepairOptions, RepairRequest,
         apply::{Rebuild, dir_of},
         opened::open_once,
-        plan::PlanMode,
+        plan::{PlanMode, RepairWork},
     },
 };
 
@@ -71,9 +71,7 @@ impl RepairRequest<'_> {
         if let Some(why) = &plan.hopeless {
             return Err(Refusal::Hopeless(why.clone()).into());
         }
-        let Some((work, write)) =
-            plan.work.as_deref().and_then(|work| Some((work, work.write.as_ref()?)))
-        else {
+        let Some(work @ RepairWork { write: Some(write), .. }) = plan.work.as_deref() else {
             return Err(Refusal::Hopeless("there is nothing to salvage".to_owned()).into());
         };
         to.make_dirs().map_err(|e| Error::io("make directories in", to.root(), e))?;

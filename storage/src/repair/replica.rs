@@ -7,11 +7,11 @@
 //!
 //! A copy is *confirmed* if the replica has committed it, or if both logs hold an entry of one
 //! leader at or after its index (Raft's Log Matching property). Other copies are reported as
-//! unproven, and may only end the log: see [`first_doubtful`].
+//! unproven, and may only end the log: see [`LogPair::first_doubtful`].
 //!
 //! An application without terms stores every entry with term 0, and keeps the real term in the
 //! payload. Equal ids then prove nothing. Both logs hold an entry only if its payloads are equal, or
-//! by the evidence in [`termless`], and no unconfirmed entry is copied. With the openraft adapter,
+//! by the evidence in [`termless`](super::termless), and no unconfirmed entry is copied. With the openraft adapter,
 //! different payloads prove nothing, and the ids decide.
 //!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
@@ -31,7 +31,11 @@ use crate::{
     entry::{EntryId, Index},
     envelope::Mode,
     error::Result,
-    repair::{Refusal, RepairError, fingerprints::fingerprints, salvage::LogSource, termless},
+    repair::{
+        Refusal, RepairError,
+        fingerprints::fingerprints,
+        salvage::{LogPair, LogSource},
+    },
     snapshot::continuity::KnownId,
 };
 
@@ -89,79 +93,201 @@ struct Agreement {
     differing_entries: u64,
 }
 
-/// Chooses the ranges of `replica` that replace the unusable ranges of `local`, up to but excluding
-/// `known_end`. If the end of the local log is lost, continues past `known_end` until the replica's
-/// end, or its first entry of a term that the local node never saw. Stops at an entry that is
-/// unusable in both logs.
-pub(crate) fn merge(
-    local: LogSource<'_>,
-    replica: LogSource<'_>,
-    known_end: Index,
-) -> Result<MergedEntries, RepairError> {
-    let ours = &local.log.ledger;
-    let theirs = &replica.log.ledger;
-    let first_unusable = ours.first_unusable();
-    let agreement = check_agreement(local, replica)?;
-    check_bases(ours, theirs)?;
-    check_committed_last(local.log, replica.log)?;
-    // A log cannot have held an entry whose term is higher than the term in its hard state. Term 0
-    // means that the application stores its hard state elsewhere.
-    let term = Some(ours.state.hard_state.term).filter(|term| *term > 0 && !local.log.hidden.vote);
-    let is_later = |id: EntryId| term.is_some_and(|term| id.term > term);
-    let mut ids = theirs.certain_ranges(0).filter_map(|range| range.status.id(range.first));
-    let first_later = ids.find(|id| is_later(*id)).map(|id| id.index);
-    let possible_local_end = first_later.unwrap_or(theirs.state.next);
-    let limit = if ours.is_end_lost { known_end.max(possible_local_end) } else { known_end };
-    let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
-    let mut at = first_unusable;
-    while at < limit {
-        let mut last = ours.same_status_until(at);
-        let is_copied = !ours.is_usable(at);
-        if is_copied {
-            if !theirs.is_usable(at) {
-                break;
+impl LogPair<'_> {
+    /// Chooses the ranges of `replica` that replace the unusable ranges of `local`, up to but excluding
+    /// `known_end`. If the end of the local log is lost, continues past `known_end` until the replica's
+    /// end, or its first entry of a term that the local node never saw. Stops at an entry that is
+    /// unusable in both logs.
+    pub(super) fn merge(self, known_end: Index) -> Result<MergedEntries, RepairError> {
+        let Self { local, replica } = self;
+        let ours = &local.log.ledger;
+        let theirs = &replica.log.ledger;
+        let first_unusable = ours.first_unusable();
+        let agreement = self.check_agreement()?;
+        check_bases(ours, theirs)?;
+        check_committed_last(local.log, replica.log)?;
+        // A log cannot have held an entry whose term is higher than the term in its hard state. Term 0
+        // means that the application stores its hard state elsewhere.
+        let term =
+            Some(ours.state.hard_state.term).filter(|term| *term > 0 && !local.log.hidden.vote);
+        let is_later = |id: EntryId| term.is_some_and(|term| id.term > term);
+        let mut ids = theirs.certain_ranges(0).filter_map(|range| range.status.id(range.first));
+        let first_later = ids.find(|id| is_later(*id)).map(|id| id.index);
+        let possible_local_end = first_later.unwrap_or(theirs.state.next);
+        let limit = if ours.is_end_lost { known_end.max(possible_local_end) } else { known_end };
+        let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
+        let mut at = first_unusable;
+        while at < limit {
+            let mut last = ours.same_status_until(at);
+            let is_copied = !ours.is_usable(at);
+            if is_copied {
+                if !theirs.is_usable(at) {
+                    break;
+                }
+                last = last.min(theirs.same_status_until(at)).min(limit - 1);
             }
-            last = last.min(theirs.same_status_until(at)).min(limit - 1);
+            merged.sources.push(Source { first: at, last, theirs: is_copied });
+            at = last + 1;
         }
-        merged.sources.push(Source { first: at, last, theirs: is_copied });
-        at = last + 1;
+        merged.end = at;
+        merged.differing_entries = agreement.differing_entries;
+        check_term_order(ours, theirs, &merged.sources)?;
+        merged.replica_end = first_later.or((!theirs.is_end_lost).then_some(theirs.state.next));
+        let matched = last_matched(local.log, theirs, agreement);
+        merged.confirmed = replica.log.commit().max(matched.unwrap_or(0));
+        let shared =
+            agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));
+        merged.confirmed_suspect = shared.and_then(|at| ours.id(at));
+        merged.unproven = unproven(ours, &merged);
+        // No leader can check an entry without a term, so an unconfirmed one would stay.
+        let is_termless = |at: &Index| theirs.id(*at).is_some_and(|id| id.term == 0);
+        let mut unconfirmed = unconfirmed_sources(&merged).map(|it| it.first).filter(is_termless);
+        let unchecked = unconfirmed.find(|&at| !self.has_lost_batches(at));
+        drop(unconfirmed);
+        let doubtful = self.first_doubtful(&merged, agreement);
+        merged.maybe_stale = doubtful.into_iter().chain(unchecked).min();
+        Ok(merged)
     }
-    merged.end = at;
-    merged.differing_entries = agreement.differing_entries;
-    check_term_order(ours, theirs, &merged.sources)?;
-    merged.replica_end = first_later.or((!theirs.is_end_lost).then_some(theirs.state.next));
-    let matched = last_matched(local.log, theirs, agreement);
-    merged.confirmed = replica.log.commit().max(matched.unwrap_or(0));
-    let shared =
-        agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));
-    merged.confirmed_suspect = shared.and_then(|at| ours.id(at));
-    merged.unproven = unproven(ours, &merged);
-    // No leader can check an entry without a term, so an unconfirmed one would stay.
-    let is_termless = |at: &Index| theirs.id(*at).is_some_and(|id| id.term == 0);
-    let mut unconfirmed = unconfirmed_sources(&merged).map(|it| it.first).filter(is_termless);
-    let unchecked = unconfirmed.find(|&at| !termless::has_lost_batches(local, replica, at));
-    drop(unconfirmed);
-    let doubtful = first_doubtful(local.log, theirs, &merged, agreement);
-    merged.maybe_stale = doubtful.into_iter().chain(unchecked).min();
-    Ok(merged)
+
+    pub(super) fn is_in_replica(self, own: KnownId) -> Result<bool> {
+        let Self { local, replica } = self;
+        let EntryId { index: at, term, .. } = own.id();
+        let theirs = &replica.log.ledger;
+        let has_same_id = theirs.has_entry(own) == Some(true);
+        if !has_same_id || term > 0 {
+            return Ok(has_same_id);
+        }
+        let are_readable = local.log.ledger.is_usable(at) && theirs.is_usable(at);
+        Ok(are_readable && fingerprints(local, at..=at)? == fingerprints(replica, at..=at)?)
+    }
+
+    /// Returns the first copy that may be the entry of a deposed leader, and that must not stay in the
+    /// log until the next leader checks it. That is a copy that is not shown to follow the local entry
+    /// before it, or an unconfirmed copy that
+    ///
+    /// - precedes a local entry,
+    /// - stands for a committed entry, or
+    /// - takes the place of a different entry, unless the current leader would have replaced that too.
+    fn first_doubtful(self, merged: &MergedEntries, agreement: Agreement) -> Option<Index> {
+        let local = self.local.log;
+        let (ours, theirs) = (&local.ledger, &self.replica.log.ledger);
+        let runs = merged.sources.chunk_by(|a, b| a.theirs == b.theirs).filter(|run| run[0].theirs);
+        let mut starts = runs.map(|run| run[0].first);
+        let unjoined = starts.find(|&at| !follows_local(ours, theirs, at, agreement));
+        let last_local = merged.sources.iter().rfind(|source| !source.theirs);
+        let may_lack_committed = !has_current_leader(ours, theirs);
+        let may_replace = !may_lack_committed && !local.hidden.vote;
+        let ends_differently = ours
+            .missing_last_id()
+            .is_some_and(|own| theirs.id(own.index).is_some_and(|other| other != own));
+        // Within a source, neither log changes its term.
+        let unconfirmed = unconfirmed_sources(merged).map(|source| source.first).find(|&at| {
+            last_local.is_some_and(|source| at < source.first)
+                || (may_lack_committed && local.has_committed_or_marked(at))
+                || ends_differently
+                || (!may_replace && ours.id(at).is_some_and(|own| Some(own) != theirs.id(at)))
+        });
+        // Suspect entries that the replica also has may end the log, if a loss follows them anyway.
+        let unshared = unconfirmed.and_then(|from| {
+            let rest = merged.sources.iter().skip_while(|source| source.last < from);
+            let copies = rest.take_while(|source| source.theirs);
+            copies.map(|source| source.first.max(from)).find(|&at| ours.id(at) != theirs.id(at))
+        });
+        let stranded = self.first_stranded(&merged.sources, agreement);
+        [unjoined, unshared.or(unconfirmed), stranded].into_iter().flatten().min()
+    }
+
+    /// Returns the first local entry after a copy that nothing shows to be the entry which it replaces.
+    /// The replica may have committed another leader's.
+    fn first_stranded(self, sources: &[Source], agreement: Agreement) -> Option<Index> {
+        let local = self.local.log;
+        let (ours, theirs) = (&local.ledger, &self.replica.log.ledger);
+        let matched = last_matched(local, theirs, agreement);
+        // A leader has every entry that was committed up to its term.
+        let their_term = Some(theirs.state.hard_state.term).filter(|term| *term > 0);
+        let has_later_leader =
+            |at| ours.id(at).zip(their_term).is_some_and(|(next, term)| next.term >= term);
+        let joins = sources.windows(2).filter(|pair| pair[0].theirs && !pair[1].theirs);
+        joins.map(|pair| pair[1].first).find(|&next| {
+            let copy = next - 1;
+            !(local.has_committed_or_marked(copy)
+                || matched >= Some(copy)
+                || has_later_leader(next))
+        })
+    }
+
+    /// Checks that the logs agree on the id and the payload of every entry that both know.
+    fn check_agreement(self) -> Result<Agreement, RepairError> {
+        let Self { local, replica } = self;
+        let ours = &local.log.ledger;
+        let theirs = &replica.log.ledger;
+        let identified = self.identified_payloads()?;
+        let mut agreement = Agreement::default();
+        // The replica's fingerprints from `at` on. Each corrupt local payload is a step of its own.
+        let mut copies = Vec::new().into_iter();
+        let mut at = ours.state.first;
+        while at < ours.state.next {
+            let is_compared = ours.id(at).is_some() && theirs.is_usable(at);
+            let step = if is_compared { COMPARE_STEP } else { Index::MAX };
+            let step_last = at.saturating_add(step).min(ours.state.next - 1);
+            let their_last = match copies.len() {
+                0 => theirs.same_status_until(at).min(step_last),
+                len => at + (len as u64 - 1),
+            };
+            let last = their_last.min(ours.same_status_until(at));
+            let count = usize::try_from(last - at + 1).unwrap_or(usize::MAX);
+            match ours.id(at).zip(theirs.certain_id(at)) {
+                Some((own, other)) if own == other && theirs.is_usable(at) => {
+                    if copies.len() == 0 {
+                        copies = fingerprints(replica, at..=their_last)?.into_iter();
+                    }
+                    let step = &copies.as_slice()[..count.min(copies.len())];
+                    let compared = compare_payloads(local, at..=last, step, &identified)?;
+                    agreement.add(self, at..=last, &compared)?;
+                }
+                Some((own, other)) if own != other && ours.certain_id(at).is_some() => {
+                    return Err(term_conflict(own, other).into());
+                }
+                _ => {}
+            }
+            copies.nth(count - 1);
+            at = last + 1;
+        }
+        // A lost batch may have replaced committed indexes, but nothing shows that it did.
+        let committed = local.log.commit().min(replica.log.commit());
+        match agreement.first_difference {
+            Some((index, crcs))
+                if index <= committed && !agreement.has_equal && !self.has_lost_batches(index) =>
+            {
+                Err(self.payload_conflict(index, crcs).into())
+            }
+            _ => Ok(agreement),
+        }
+    }
+
+    /// Returns the refusal for two payloads of one id, with the local CRC and the replica's.
+    fn payload_conflict(self, index: Index, crcs: [u32; 2]) -> Refusal {
+        // A checksum would reveal a short payload of an encrypted log.
+        let modes = [self.local, self.replica].map(|log| log.store.codec.mode());
+        let [ours, theirs] = match modes.contains(&Mode::Encrypted) {
+            _ if crcs[0] == crcs[1] => ["of another content", "of one content"].map(str::to_owned),
+            true => ["of another checksum", "of one checksum"].map(str::to_owned),
+            false => crcs.map(|crc| format!("of checksum {crc:08x}")),
+        };
+        Refusal::ReplicaConflicts { index, ours, theirs }
+    }
+
+    /// Returns whether the two logs may store the entry `id` with different bytes.
+    fn id_decides(self, id: EntryId) -> bool {
+        let [own, other] = [self.local, self.replica]
+            .map(|source| source.log.openraft_slots(&source.store.codec, source.store.log_id));
+        // The damage may include either slot, so only the replica must have both.
+        let is_same_kind = own.is_some() || self.local.log.hidden.vote;
+        is_same_kind && other.is_some_and(|slots| slots.id_decides(id))
+    }
 }
 
 /// Returns whether the replica is shown to hold, or to have just trimmed, the local entry `own`.
-pub(super) fn is_in_replica(
-    local: LogSource<'_>,
-    replica: LogSource<'_>,
-    own: KnownId,
-) -> Result<bool> {
-    let EntryId { index: at, term, .. } = own.id();
-    let theirs = &replica.log.ledger;
-    let has_same_id = theirs.has_entry(own) == Some(true);
-    if !has_same_id || term > 0 {
-        return Ok(has_same_id);
-    }
-    let are_readable = local.log.ledger.is_usable(at) && theirs.is_usable(at);
-    Ok(are_readable && fingerprints(local, at..=at)? == fingerprints(replica, at..=at)?)
-}
-
 /// Checks that the logs agree on the entry just before the first one of each, and that the replica
 /// agrees with the local snapshot if the local entry cannot be compared.
 fn check_bases(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
@@ -195,67 +321,6 @@ fn term_conflict(own: EntryId, other: EntryId) -> Refusal {
         false => format!("of term {}", id.term),
     });
     Refusal::ReplicaConflicts { index: own.index, ours, theirs }
-}
-
-/// Returns the first copy that may be the entry of a deposed leader, and that must not stay in the
-/// log until the next leader checks it. That is a copy that is not shown to follow the local entry
-/// before it, or an unconfirmed copy that
-///
-/// - precedes a local entry,
-/// - stands for a committed entry, or
-/// - takes the place of a different entry, unless the current leader would have replaced that too.
-fn first_doubtful(
-    local: &AssessedLog,
-    theirs: &Ledger,
-    merged: &MergedEntries,
-    agreement: Agreement,
-) -> Option<Index> {
-    let ours = &local.ledger;
-    let runs = merged.sources.chunk_by(|a, b| a.theirs == b.theirs).filter(|run| run[0].theirs);
-    let mut starts = runs.map(|run| run[0].first);
-    let unjoined = starts.find(|&at| !follows_local(ours, theirs, at, agreement));
-    let last_local = merged.sources.iter().rfind(|source| !source.theirs);
-    let may_lack_committed = !has_current_leader(ours, theirs);
-    let may_replace = !may_lack_committed && !local.hidden.vote;
-    let ends_differently = ours
-        .missing_last_id()
-        .is_some_and(|own| theirs.id(own.index).is_some_and(|other| other != own));
-    // Within a source, neither log changes its term.
-    let unconfirmed = unconfirmed_sources(merged).map(|source| source.first).find(|&at| {
-        last_local.is_some_and(|source| at < source.first)
-            || (may_lack_committed && local.has_committed_or_marked(at))
-            || ends_differently
-            || (!may_replace && ours.id(at).is_some_and(|own| Some(own) != theirs.id(at)))
-    });
-    // Suspect entries that the replica also has may end the log, if a loss follows them anyway.
-    let unshared = unconfirmed.and_then(|from| {
-        let rest = merged.sources.iter().skip_while(|source| source.last < from);
-        let copies = rest.take_while(|source| source.theirs);
-        copies.map(|source| source.first.max(from)).find(|&at| ours.id(at) != theirs.id(at))
-    });
-    let stranded = first_stranded(local, theirs, &merged.sources, agreement);
-    [unjoined, unshared.or(unconfirmed), stranded].into_iter().flatten().min()
-}
-
-/// Returns the first local entry after a copy that nothing shows to be the entry which it replaces.
-/// The replica may have committed another leader's.
-fn first_stranded(
-    local: &AssessedLog,
-    theirs: &Ledger,
-    sources: &[Source],
-    agreement: Agreement,
-) -> Option<Index> {
-    let ours = &local.ledger;
-    let matched = last_matched(local, theirs, agreement);
-    // A leader has every entry that was committed up to its term.
-    let their_term = Some(theirs.state.hard_state.term).filter(|term| *term > 0);
-    let has_later_leader =
-        |at| ours.id(at).zip(their_term).is_some_and(|(next, term)| next.term >= term);
-    let joins = sources.windows(2).filter(|pair| pair[0].theirs && !pair[1].theirs);
-    joins.map(|pair| pair[1].first).find(|&next| {
-        let copy = next - 1;
-        !(local.has_committed_or_marked(copy) || matched >= Some(copy) || has_later_leader(next))
-    })
 }
 
 /// Returns whether the replica's last entry is from the local node's current term or a later one.
@@ -319,9 +384,8 @@ fn last_matched(local: &AssessedLog, theirs: &Ledger, agreement: Agreement) -> O
 /// Returns the unconfirmed part of each copied range that has one.
 fn unconfirmed_sources(merged: &MergedEntries) -> impl Iterator<Item = Source> {
     let copies = merged.sources.iter().filter(|source| source.theirs);
-    copies
-        .filter(|source| source.last > merged.confirmed)
-        .map(|source| Source { first: source.first.max(merged.confirmed + 1), ..*source })
+    let unconfirmed = copies.filter(|source| source.last > merged.confirmed);
+    unconfirmed.map(|source| Source { first: source.first.max(merged.confirmed + 1), ..*source })
 }
 
 /// Returns the first unconfirmed index among the copied entries and, if the local tail is lost, the
@@ -331,71 +395,20 @@ fn unproven(ours: &Ledger, merged: &MergedEntries) -> Option<Index> {
     unconfirmed_sources(merged).map(|source| source.first).chain(in_tail).min()
 }
 
-/// Checks that the logs agree on the id and the payload of every entry that both know.
-fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<Agreement, RepairError> {
-    let ours = &local.log.ledger;
-    let theirs = &replica.log.ledger;
-    let identified = termless::identified_payloads(local, replica)?;
-    let mut agreement = Agreement::default();
-    // The replica's fingerprints from `at` on. Each corrupt local payload is a step of its own.
-    let mut copies = Vec::new().into_iter();
-    let mut at = ours.state.first;
-    while at < ours.state.next {
-        let is_compared = ours.id(at).is_some() && theirs.is_usable(at);
-        let step = if is_compared { COMPARE_STEP } else { Index::MAX };
-        let step_last = at.saturating_add(step).min(ours.state.next - 1);
-        let their_last = match copies.len() {
-            0 => theirs.same_status_until(at).min(step_last),
-            len => at + (len as u64 - 1),
-        };
-        let last = their_last.min(ours.same_status_until(at));
-        let count = usize::try_from(last - at + 1).unwrap_or(usize::MAX);
-        match ours.id(at).zip(theirs.certain_id(at)) {
-            Some((own, other)) if own == other && theirs.is_usable(at) => {
-                if copies.len() == 0 {
-                    copies = fingerprints(replica, at..=their_last)?.into_iter();
-                }
-                let step = &copies.as_slice()[..count.min(copies.len())];
-                let compared = compare_payloads(local, at..=last, step, &identified)?;
-                agreement.add(local, replica, at..=last, &compared)?;
-            }
-            Some((own, other)) if own != other && ours.certain_id(at).is_some() => {
-                return Err(term_conflict(own, other).into());
-            }
-            _ => {}
-        }
-        copies.nth(count - 1);
-        at = last + 1;
-    }
-    // A lost batch may have replaced committed indexes, but nothing shows that it did.
-    let committed = local.log.commit().min(replica.log.commit());
-    match agreement.first_difference {
-        Some((index, crcs))
-            if index <= committed
-                && !agreement.has_equal
-                && !termless::has_lost_batches(local, replica, index) =>
-        {
-            Err(payload_conflict(local, replica, index, crcs).into())
-        }
-        _ => Ok(agreement),
-    }
-}
-
 impl Agreement {
     /// Adds the `compared` payloads of `indexes`, which have one status and the same ids in both logs.
     fn add(
         &mut self,
-        local: LogSource<'_>,
-        replica: LogSource<'_>,
+        logs: LogPair<'_>,
         indexes: RangeInclusive<Index>,
         compared: &[Comparison],
     ) -> Result<(), RepairError> {
-        let ours = &local.log.ledger;
+        let ours = &logs.local.log.ledger;
         let first = *indexes.start();
         let is_suspect = ours.certain_id(first).is_none();
         // A lost batch can have replaced an entry with one of the same id only if it has no term.
         let may_differ = is_suspect && ours.id(first).is_some_and(|id| id.term == 0);
-        let id_decides = ours.id(first).is_some_and(|id| id_decides(local, replica, id));
+        let id_decides = ours.id(first).is_some_and(|id| logs.id_decides(id));
         if id_decides {
             let differing = compared.iter().filter(|it| matches!(it, Comparison::Different(_)));
             self.differing_entries += differing.count() as u64;
@@ -406,7 +419,7 @@ impl Agreement {
         self.has_equal |= equal_count > 0;
         if let Some(&Comparison::Different(crcs)) = compared.get(equal_count) {
             if !may_differ {
-                return Err(payload_conflict(local, replica, end, crcs).into());
+                return Err(logs.payload_conflict(end, crcs).into());
             }
             self.first_difference.get_or_insert((end, crcs));
         }
@@ -418,23 +431,6 @@ impl Agreement {
         self.has_different |= may_differ && indexes.contains(&end);
         Ok(())
     }
-}
-
-/// Returns the refusal for two payloads of one id, with the local CRC and the replica's.
-fn payload_conflict(
-    local: LogSource<'_>,
-    replica: LogSource<'_>,
-    index: Index,
-    crcs: [u32; 2],
-) -> Refusal {
-    // A checksum would reveal a short payload of an encrypted log.
-    let modes = [local, replica].map(|log| log.store.codec.mode());
-    let [ours, theirs] = match modes.contains(&Mode::Encrypted) {
-        _ if crcs[0] == crcs[1] => ["of another content", "of one content"].map(str::to_owned),
-        true => ["of another checksum", "of one checksum"].map(str::to_owned),
-        false => crcs.map(|crc| format!("of checksum {crc:08x}")),
-    };
-    Refusal::ReplicaConflicts { index, ours, theirs }
 }
 
 /// How the two payloads of one id are shown to relate.
@@ -468,13 +464,4 @@ fn compare_payloads(
         false => Comparison::Different([own.crc, copy.crc]),
     });
     Ok(compared.collect())
-}
-
-/// Returns whether the two logs may store the entry `id` with different bytes.
-fn id_decides(local: LogSource<'_>, replica: LogSource<'_>, id: EntryId) -> bool {
-    let [own, other] = [local, replica]
-        .map(|source| source.log.openraft_slots(&source.store.codec, source.store.log_id));
-    // The damage may include either slot, so only the replica must have both.
-    let is_same_kind = own.is_some() || local.log.hidden.vote;
-    is_same_kind && other.is_some_and(|slots| slots.id_decides(id))
 }

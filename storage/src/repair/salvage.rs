@@ -39,11 +39,8 @@ pub(crate) fn salvage(
     let Some(newest) = headers.newest_valid() else { return Ok(None) };
     check_mode(fs, &headers)?;
     let codec = unlock(fs, newest, options)?;
-    extend(
-        fs,
-        names,
-        Request::new(fs, names, &codec, Depth::Entries).run_with(headers, &mut |_, _| {}),
-    )
+    let request = Request::new(fs, names, &codec, Depth::Entries);
+    extend(fs, names, request.run_with(headers, &mut |_, _| {}))
 }
 
 /// Turns a full assessment of `fs` into the result of [`salvage`].
@@ -257,6 +254,13 @@ fn openraft_slots(state: &LogState, codec: &Codec, log_id: LogId) -> Option<Open
         let slot = state.slots.get(&key)?;
         Some((slot.class, slot.decode(codec, log_id, key).ok()?))
     })
+}
+
+/// A log under repair, and the same group in a replica.
+#[derive(Clone, Copy)]
+pub(super) struct LogPair<'a> {
+    pub(super) local: LogSource<'a>,
+    pub(super) replica: LogSource<'a>,
 }
 
 impl LogSource<'_> {

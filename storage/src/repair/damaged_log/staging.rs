@@ -33,36 +33,25 @@ impl DamagedLog {
         if !directory::is_log(&*self.staging)? {
             return Ok(());
         }
-        let opened = Log::open_on(Arc::clone(&self.staging), self.staging_options());
-        match opened {
-            Ok((log, _)) if log.meta(DAMAGE_ID_SLOT).is_some_and(|id| id == self.damage_id()) => {
-                self.needs_snapshot &= log.snapshot_mark().is_none();
-                if let Some(committed) =
-                    log.meta(COMMITTED_ID_SLOT).as_deref().and_then(decode_entry_id)
-                {
-                    self.roll_back_for(committed);
-                }
-                self.staged = Some(log);
-                if let Some(theirs) =
-                    salvage(&*self.staging, &list_files(&*self.staging)?, &self.options)?
-                {
-                    accept(&mut self.ledger, &theirs.readable()?.group0().ledger);
-                }
-                Ok(())
-            }
+        let is_current =
+            |log: &Log| log.meta(DAMAGE_ID_SLOT).is_some_and(|id| id == self.damage_id());
+        let opened = match Log::open_on(Arc::clone(&self.staging), self.staging_options()) {
             // The options open the damaged log, so a staging log that they do not fit is stale.
-            Ok(_)
-            | Err(
-                Error::Corrupt(_)
-                | Error::NotALog { .. }
-                | Error::Key { .. }
-                | Error::Options { .. },
-            ) => {
-                drop(opened);
-                delete_staging_log(&*self.staging)
-            }
-            Err(e) => Err(e),
+            Err(Error::Key { .. } | Error::Options { .. }) => None,
+            Err(Error::Corrupt(_) | Error::NotALog { .. }) => None,
+            opened => Some(opened?.0).filter(is_current),
+        };
+        let Some(log) = opened else { return delete_staging_log(&*self.staging) };
+        self.needs_snapshot &= log.snapshot_mark().is_none();
+        if let Some(id) = log.meta(COMMITTED_ID_SLOT).as_deref().and_then(decode_entry_id) {
+            self.roll_back_for(id);
         }
+        self.staged = Some(log);
+        let names = list_files(&*self.staging)?;
+        if let Some(theirs) = salvage(&*self.staging, &names, &self.options)? {
+            accept(&mut self.ledger, &theirs.readable()?.group0().ledger);
+        }
+        Ok(())
     }
 
     /// Returns the options for the staging log, which has no background worker.
@@ -124,8 +113,7 @@ impl DamagedLog {
 
 /// Decodes the entry id stored in the slot [`COMMITTED_ID_SLOT`].
 fn decode_entry_id(bytes: &[u8]) -> Option<EntryId> {
-    let (words, []) = bytes.as_chunks() else { return None };
-    let [index, term, tag] = *words else { return None };
+    let (&[index, term, tag], []) = bytes.as_chunks() else { return None };
     let [index, term, tag] = [index, term, tag].map(u64::from_le_bytes);
     Some(EntryId { index, term, tag })
 }
@@ -144,9 +132,8 @@ pub(super) fn delete_staging_log(staging: &dyn Fs) -> Result<()> {
         for file in found.iter().filter(is_own) {
             // DURABILITY: no directory sync. A staging log that reappears after a crash has an
             // outdated `damage_id`, so it is deleted again.
-            staging
-                .unlink(dir, &file.name)
-                .map_err(|e| Error::io("remove", staging.file_path(dir, &file.name), e))?;
+            let removed = staging.unlink(dir, &file.name);
+            removed.map_err(|e| Error::io("remove", staging.file_path(dir, &file.name), e))?;
         }
     }
     Ok(())

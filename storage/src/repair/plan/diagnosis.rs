@@ -119,20 +119,16 @@ impl DamagedGroups {
             (false, Some(_)) => GroupOutcome::Doubtful,
             (false, None) => GroupOutcome::Kept,
         };
-        let window = (log.ledger.state.first, log.ledger.state.next);
-        let obstacle = self.contains(log).then_some(Obstacle::NotRequested);
         let lost_vote = log.hidden.any.then_some(DataLoss::Vote);
-        let data_loss = log.ledger.state.data_loss().max(lost_vote);
-        let key = log.key?;
         Some(GroupPlan {
-            key,
+            key: log.key?,
             fate,
-            window,
+            window: (log.ledger.state.first, log.ledger.state.next),
             rebuilt: false,
-            obstacle,
+            obstacle: self.contains(log).then_some(Obstacle::NotRequested),
             loss: None,
             trimmed: None,
-            data_loss,
+            data_loss: log.ledger.state.data_loss().max(lost_vote),
             slots_doubtful: log.may_be_in_gap,
             replaced_from: None,
         })

@@ -137,11 +137,7 @@ impl Plan {
         group.rebuilt = result.is_ok();
         group.obstacle = result.err();
         if let Ok(LogPlan { state, loss, trimmed, slots_doubtful, replaced_from, .. }) = result {
-            group.fate = if state.maybe_lost.is_some() {
-                GroupOutcome::Doubtful
-            } else {
-                GroupOutcome::Kept
-            };
+            group.fate = state.maybe_lost.map_or(GroupOutcome::Kept, |_| GroupOutcome::Doubtful);
             group.window = (state.first, state.next);
             group.loss = loss.filter(|_| key != self.group);
             group.trimmed = *trimmed;

@@ -27,11 +27,14 @@ use crate::{
     repair::{
         Loss, Refusal, RepairError, RepairOptions, Step,
         peer_entries::accept,
-        replica::{MergedEntries, Source, merge},
-        salvage::LogSource,
+        replica::{MergedEntries, Source},
+        salvage::{LogPair, LogSource},
     },
     snapshot::continuity::leaves_gap,
 };
+
+/// The result of a strategy.
+type Planned<T = LogPlan> = Result<T, RepairError>;
 
 /// The planned contents of one log. For the undocumented fields, see the fields of the same name in
 /// [`Plan`](crate::repair::Plan).
@@ -79,12 +82,12 @@ impl LogPlan {
     pub(super) fn steps(&self) -> impl Iterator<Item = Step> {
         let runs = self.sources.chunk_by(|a, b| a.theirs == b.theirs).filter(|run| run[0].theirs);
         let fetches = runs.map(|run| Step::Fetch(run[0].first, run[run.len() - 1].last));
-        self.key
-            .map(Step::RebuildGroup)
-            .into_iter()
-            .chain(self.rewind_step.clone())
-            .chain(self.snapshot_step.clone())
-            .chain(fetches)
+        let own = [
+            self.key.map(Step::RebuildGroup),
+            self.rewind_step.clone(),
+            self.snapshot_step.clone(),
+        ];
+        own.into_iter().flatten().chain(fetches)
     }
 
     /// Returns the first and last index of the entries to write.
@@ -137,10 +140,8 @@ impl LogPlan {
     /// the corrupt file that it replaces, so the file with that name is not removed.
     pub(super) fn removed_snapshots(&self) -> impl Iterator<Item = String> {
         let fetched = self.fetched_snapshot().map(|(id, _)| SnapshotName::new(self.number, id));
-        self.unusable_snapshots
-            .iter()
-            .filter(move |name| SnapshotName::parse(name) != fetched)
-            .cloned()
+        let names = self.unusable_snapshots.iter();
+        names.filter(move |name| SnapshotName::parse(name) != fetched).cloned()
     }
 }
 
@@ -162,7 +163,7 @@ impl LogPlanner<'_> {
     ///
     /// # Errors
     /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
-    pub(super) fn plan_selected(&self) -> Result<LogPlan, RepairError> {
+    pub(super) fn plan_selected(&self) -> Planned {
         if let Some(plan) = self.plan_companion()? {
             return Ok(plan);
         }
@@ -183,7 +184,7 @@ impl LogPlanner<'_> {
     ///
     /// # Errors
     /// As [`Self::plan_selected`].
-    pub(super) fn plan_unselected(&self) -> Result<LogPlan, RepairError> {
+    pub(super) fn plan_unselected(&self) -> Planned {
         let mut plan = self.resolve(Scope::Unselected, self.plan_improved())?;
         self.name_dropped(&mut plan);
         Ok(plan)
@@ -219,11 +220,11 @@ impl LogPlanner<'_> {
     }
 
     /// Plans with every strategy that needs no consent to a loss.
-    fn plan_improved(&self) -> Result<LogPlan, RepairError> {
+    fn plan_improved(&self) -> Planned {
         self.improve(Scope::Any, self.plan_with_trim()?)
     }
 
-    fn plan(&self) -> Result<LogPlan, RepairError> {
+    fn plan(&self) -> Planned {
         self.confirm_new_mark(self.resolve(Scope::Any, self.plan_direct())?)
     }
 
@@ -232,8 +233,12 @@ impl LogPlanner<'_> {
         LogPlanner { ours: LogSource { log, ..self.ours }, ..*self }
     }
 
+    const fn pair<'b>(&'b self, replica: LogSource<'b>) -> LogPair<'b> {
+        LogPair { local: self.ours, replica }
+    }
+
     /// Keeps the usable local entries, and copies the others from the replica.
-    fn plan_direct(&self) -> Result<LogPlan, RepairError> {
+    fn plan_direct(&self) -> Planned {
         let mut log = Cow::Borrowed(self.ours.log);
         let mut staged_end = None;
         if self.peer_slots.is_some()
@@ -297,7 +302,7 @@ impl LogPlanner<'_> {
             }
             return Ok(merged);
         };
-        let mut merged = merge(self.ours, theirs, end)?;
+        let mut merged = self.pair(theirs).merge(end)?;
         if self.peer_slots.is_some() {
             // Each entry from a peer was already confirmed by an anchor, which is a later entry
             // that both logs hold (see `peer_entries`). Only a lost end remains unproven.
@@ -312,17 +317,15 @@ impl LogPlanner<'_> {
 
     /// Like [`Self::plan`]. If the log would end before its snapshot does, trims the entries that
     /// the snapshot covers instead, so that damage among them costs no later entry.
-    fn plan_with_trim(&self) -> Result<LogPlan, RepairError> {
+    fn plan_with_trim(&self) -> Planned {
         let untrimmed = self.plan()?;
         let old = &self.ours.log.ledger;
         if untrimmed.loss.is_none() && !old.is_end_lost && !self.is_cut_short() {
             return Ok(untrimmed);
         }
         let installed = self.find_lost_install(&untrimmed)?;
-        let marked = untrimmed
-            .state
-            .mark
-            .filter(|mark| untrimmed.hopeless.is_none() && mark.id.index >= untrimmed.state.next);
+        let marked = untrimmed.state.mark.filter(|_| untrimmed.hopeless.is_none());
+        let marked = marked.filter(|mark| mark.id.index >= untrimmed.state.next);
         let Some(mark) = installed.or(marked) else { return Ok(untrimmed) };
         // Without terms, a replica whose copies were rejected may not continue the snapshot either.
         let is_rejected = |it: &AssessedLog| {
@@ -349,8 +352,8 @@ impl LogPlanner<'_> {
         &self,
         mut log: AssessedLog,
         mark: SnapshotMark,
-        plan_rest: impl FnOnce(&LogPlanner<'_>) -> Result<LogPlan, RepairError>,
-    ) -> Result<LogPlan, RepairError> {
+        plan_rest: impl FnOnce(&LogPlanner<'_>) -> Planned,
+    ) -> Planned {
         let old = &self.ours.log.ledger.state;
         log.ledger.accept_snapshot(mark);
         // Unlike the application's trim, this one does not clear `maybe_lost`.
@@ -407,17 +410,14 @@ impl LogPlanner<'_> {
     }
 
     /// Plans a log that is known to have had entries up to, but excluding, the index `end`.
-    fn plan_up_to(&self, end: Index, merged: MergedEntries) -> Result<LogPlan, RepairError> {
+    fn plan_up_to(&self, end: Index, merged: MergedEntries) -> Planned {
         let log = self.ours.log;
         let ledger = &self.ours.log.ledger;
         let first_unusable = ledger.first_unusable();
         let next = self.next_index(&merged)?;
         let first = ledger.state.first;
-        let number = log.number;
-        let key = log.key;
-        let replica_number = self.theirs.map(|theirs| theirs.log.number);
-        let mut plan =
-            LogPlan { number, new_number: number, key, replica_number, ..LogPlan::default() };
+        let mut plan = self.empty_plan();
+        plan.replica_number = self.theirs.map(|theirs| theirs.log.number);
         plan.trims_without_snapshot = self.trims_without_snapshot();
         // A replica makes up for a lost end only if it has all the entries known to be committed,
         // has not trimmed the next one, and was copied to its end.
@@ -455,6 +455,12 @@ impl LogPlanner<'_> {
         Ok(plan)
     }
 
+    /// Returns a plan that only identifies the log.
+    fn empty_plan(&self) -> LogPlan {
+        let AssessedLog { number, key, .. } = *self.ours.log;
+        LogPlan { number, new_number: number, key, ..LogPlan::default() }
+    }
+
     /// Returns one past the last index to keep.
     fn next_index(&self, merged: &MergedEntries) -> Result<Index, Refusal> {
         let LogState { first, next, .. } = self.ours.log.ledger.state;
@@ -483,10 +489,9 @@ impl LogPlanner<'_> {
     fn has_unreported_stale_slots(&self) -> bool {
         let LogSource { store, log, .. } = self.ours;
         let damaged = log.lost_in.max(log.corruption().map(|cause| cause.segment));
-        damaged == Some(store.newest().header.id)
-            && self
-                .peer_slots
-                .is_some_and(|all| all.iter().all(|(key, _)| !records_stale_slots(*key)))
+        let is_recorded =
+            |all: &[(u64, Bytes)]| all.iter().any(|(key, _)| records_stale_slots(*key));
+        damaged == Some(store.newest().header.id) && !self.peer_slots.is_none_or(is_recorded)
     }
 
     /// Adapts `prev`, the hard state, the slots and `maybe_lost` to the new index range. The hard

@@ -135,13 +135,9 @@ impl SegmentSpec {
 }
 
 /// Returns the header of a new segment with the format, mode and keys of `store`.
-fn new_header(
-    store: &Assessment,
-    id: SegmentId,
-    predecessor: Option<Predecessor>,
-) -> SegmentHeader {
+fn new_header(store: &Assessment, id: SegmentId, before: Option<Predecessor>) -> SegmentHeader {
     let encoding = store.codec.encoding();
-    SegmentHeader { id, predecessor, encoding, has_digests: true, ..store.newest().header }
+    SegmentHeader { id, predecessor: before, encoding, has_digests: true, ..store.newest().header }
 }
 
 /// Returns the State row of a group whose batches are copied: its state at the end of the

@@ -4,17 +4,17 @@
 //! including those that preceded the damage and have only been moved since. Each unusable entry
 //! before an intact one therefore gets an empty payload, which the adapter counts as a lost change.
 
-use super::{LogPlan, LogPlanner};
+use super::{LogPlan, LogPlanner, Planned};
 use crate::{
     batch::state::LogState,
     clients::is_companion,
     hard_state::data_loss::DataLoss,
-    repair::{Loss, RepairError, replica::Source},
+    repair::{Loss, replica::Source},
 };
 
 impl LogPlanner<'_> {
     /// Returns `None` unless the log is a companion that would otherwise be cut.
-    pub(super) fn plan_companion(&self) -> Result<Option<LogPlan>, RepairError> {
+    pub(super) fn plan_companion(&self) -> Planned<Option<LogPlan>> {
         let log = self.ours.log;
         let old = &log.ledger.state;
         let (codec, log_id) = (&self.ours.store.codec, self.ours.log_id());
@@ -39,14 +39,11 @@ impl LogPlanner<'_> {
         let emptied = unusable.iter().filter(|range| range.first < next);
         let mut plan = LogPlan {
             emptied_count: emptied.map(|range| range.count()).sum(),
-            number: log.number,
-            new_number: log.number,
-            key: log.key,
             state: LogState { next, ..old.clone() },
             sources,
             loss: loses.then(|| Loss { complete: 0, ..self.loss(first, last) }),
             unproven: log.unproven,
-            ..LogPlan::default()
+            ..self.empty_plan()
         };
         self.update_state(&mut plan, 0)?;
         if loses {

@@ -10,19 +10,22 @@
 
 use std::ops::RangeInclusive;
 
-use super::{LogPlan, LogPlanner, Scope};
+use super::{LogPlan, LogPlanner, Planned, Scope};
 use crate::{
     assess::{AssessedLog, ledger::Ledger},
     batch::SnapshotMark,
     entry::{EntryId, Index},
     error::Result,
-    repair::{Refusal, RepairError, replica::is_in_replica, salvage::LogSource},
+    repair::{
+        Refusal,
+        salvage::{LogPair, LogSource},
+    },
     snapshot::{Base, continuity::KnownId},
 };
 
 impl LogPlanner<'_> {
     /// Returns `own`, or a better plan that continues the replica's snapshot.
-    pub(super) fn fall_back(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+    pub(super) fn fall_back(&self, own: LogPlan) -> Planned {
         let Some(theirs) = self.offline_replica() else { return Ok(own) };
         let Some(base) = base_of(theirs)? else { return self.plan_without_snapshot(own, theirs) };
         let first = self.ours.log.ledger.state.first;
@@ -44,11 +47,7 @@ impl LogPlanner<'_> {
 
     /// Plans the log with `mark` in place of its own, and with the replica's entries from `first`
     /// up to its own first one.
-    fn plan_marking(
-        &self,
-        mark: Option<SnapshotMark>,
-        first: Index,
-    ) -> Result<LogPlan, RepairError> {
+    fn plan_marking(&self, mark: Option<SnapshotMark>, first: Index) -> Planned {
         let mut log = self.ours.log.clone();
         if first < log.ledger.state.first {
             // In an empty log, only `prev` can confirm the replica's entries.
@@ -65,14 +64,10 @@ impl LogPlanner<'_> {
 
     /// Plans the log after the snapshot `mark`, which is of the replica's history, without the
     /// entries that it covers.
-    pub(super) fn plan_replacing(
-        &self,
-        mark: SnapshotMark,
-        theirs: LogSource<'_>,
-    ) -> Result<LogPlan, RepairError> {
+    pub(super) fn plan_replacing(&self, mark: SnapshotMark, theirs: LogSource<'_>) -> Planned {
         check_may_follow(self.ours.log, mark.id)?;
         let mut log = self.ours.log.clone();
-        if !is_shown_to_continue(self.ours, theirs, mark.id)? {
+        if !self.pair(theirs).is_shown_to_continue(mark.id)? {
             log.ledger.mark_missing(mark.id.index + 1..Index::MAX);
         }
         let mut plan = self.plan_after_snapshot(log, mark, |it| it.plan())?;
@@ -90,11 +85,11 @@ impl LogPlanner<'_> {
             && index >= ours.ledger.state.first
             && !ours.has_committed(index)
             && theirs.log.has_committed(index)
-            && diverges_at(self.ours, theirs, index)?)
+            && self.pair(theirs).diverges_at(index)?)
     }
 
     /// Plans the log without its entries from `index` on.
-    pub(super) fn plan_without_replaced(&self, index: Index) -> Result<LogPlan, RepairError> {
+    pub(super) fn plan_without_replaced(&self, index: Index) -> Planned {
         let mut log = self.ours.log.clone();
         // A lost end stays lost, because it may have held the entries that replaced these.
         log.ledger.truncate(index);
@@ -128,7 +123,7 @@ impl LogPlanner<'_> {
     ///
     /// This loses nothing: the entries before the conflict are replaced by committed ones, and those
     /// from there on can never be committed. It need not be known where the logs begin to differ.
-    pub(super) fn plan_with_committed_tail(&self) -> Result<LogPlan, RepairError> {
+    pub(super) fn plan_with_committed_tail(&self) -> Planned {
         let (from, last) = self.committed_by_replica().into_inner();
         let mut log = self.ours.log.clone();
         log.ledger.accept_truncation(from);
@@ -146,15 +141,12 @@ impl LogPlanner<'_> {
             && ours.ledger.are_usable(index - 1, state.next.saturating_sub(1))
             && !is_end_lost
             && !ours.has_committed_or_marked(index)
-            && diverges_at(self.ours, theirs, index)?)
+            && self.pair(theirs).diverges_at(index)?)
     }
 
     /// Plans the log as if the replica ended before `index`, unless that loses data. The local
     /// entries from `index` on stay until a leader replaces them.
-    pub(super) fn plan_before_divergence(
-        &self,
-        index: Index,
-    ) -> Result<Option<LogPlan>, RepairError> {
+    pub(super) fn plan_before_divergence(&self, index: Index) -> Planned<Option<LogPlan>> {
         let Some(theirs) = self.offline_replica() else { return Ok(None) };
         let mut log = theirs.log.clone();
         log.ledger.accept_truncation(index);
@@ -173,15 +165,33 @@ impl LogPlanner<'_> {
     }
 }
 
-/// Returns whether the logs, which conflict at `index`, hold entries of different leaders there and
-/// are shown to share the entry before.
-fn diverges_at(ours: LogSource<'_>, theirs: LogSource<'_>, index: Index) -> Result<bool> {
-    let ledgers = [&ours.log.ledger, &theirs.log.ledger];
-    let differs = ledgers.iter().all(|ledger| ledger.known_id(index).is_some())
-        && !is_same_write(ledgers[0], ledgers[1], index);
-    match index.checked_sub(1).and_then(|at| ledgers[0].known_id(at)) {
-        Some(shared) if differs => is_in_replica(ours, theirs, shared),
-        _ => Ok(false),
+impl LogPair<'_> {
+    /// Returns whether the logs, which conflict at `index`, hold entries of different leaders there and
+    /// are shown to share the entry before.
+    fn diverges_at(self, index: Index) -> Result<bool> {
+        let ledgers = [&self.local.log.ledger, &self.replica.log.ledger];
+        let differs = ledgers.iter().all(|ledger| ledger.known_id(index).is_some())
+            && !is_same_write(ledgers[0], ledgers[1], index);
+        match index.checked_sub(1).and_then(|at| ledgers[0].known_id(at)) {
+            Some(shared) if differs => self.is_in_replica(shared),
+            _ => Ok(false),
+        }
+    }
+
+    /// Returns whether the local entries after the committed snapshot `id`, if any, belong to its
+    /// history.
+    pub(super) fn is_shown_to_continue(self, id: EntryId) -> Result<bool> {
+        let ledger = &self.local.log.ledger;
+        let unconfirmed =
+            ledger.anchor(id.index).filter(|_| !self.local.log.is_shown_to_continue(id));
+        let Some(next) = unconfirmed else { return Ok(true) };
+        if next.term == 0
+            && let Some(later) = ledger.anchor(id.index.saturating_add(1))
+        {
+            // The replica may have trimmed the snapshot's last entry, and then has no payload for it.
+            return self.is_in_replica(KnownId::Stored(later));
+        }
+        self.is_in_replica(KnownId::Stored(next))
     }
 }
 
@@ -206,12 +216,10 @@ fn base_of(theirs: LogSource<'_>) -> Result<Option<Base>> {
 /// Nothing else can be compared if the two logs do not overlap.
 pub(super) fn check_may_follow(ours: &AssessedLog, id: EntryId) -> Result<(), Refusal> {
     let before_damage = ours.ledger.first_unusable().saturating_sub(1);
-    let committed = [ours.commit_seen, before_damage]
-        .into_iter()
-        .map(|index| index.min(id.index))
-        .filter(|index| ours.has_committed(*index))
-        .filter_map(|index| ours.ledger.known_id(index));
-    match committed.map(|own| own.id().term).max() {
+    let ends = [ours.commit_seen, before_damage].map(|index| index.min(id.index));
+    let committed = ends.into_iter().filter(|index| ours.has_committed(*index));
+    let known = committed.filter_map(|index| ours.ledger.known_id(index));
+    match known.map(|own| own.id().term).max() {
         Some(term) if term > id.term => Err(Refusal::ReplicaConflicts {
             index: id.index,
             ours: format!("of term {term} or higher"),
@@ -219,23 +227,4 @@ pub(super) fn check_may_follow(ours: &AssessedLog, id: EntryId) -> Result<(), Re
         }),
         _ => Ok(()),
     }
-}
-
-/// Returns whether the local entries after the committed snapshot `id`, if any, belong to its
-/// history.
-pub(super) fn is_shown_to_continue(
-    ours: LogSource<'_>,
-    theirs: LogSource<'_>,
-    id: EntryId,
-) -> Result<bool> {
-    let ledger = &ours.log.ledger;
-    let unconfirmed = ledger.anchor(id.index).filter(|_| !ours.log.is_shown_to_continue(id));
-    let Some(next) = unconfirmed else { return Ok(true) };
-    if next.term == 0
-        && let Some(later) = ledger.anchor(id.index.saturating_add(1))
-    {
-        // The replica may have trimmed the snapshot's last entry, and then has no payload for it.
-        return is_in_replica(ours, theirs, KnownId::Stored(later));
-    }
-    is_in_replica(ours, theirs, KnownId::Stored(next))
 }

@@ -6,7 +6,7 @@
 //! A truncation then moves it to `quarantine/`, and marks the newest older snapshot from which the
 //! log can be replayed. A log that was never trimmed needs no snapshot.
 
-use super::{LogPlan, LogPlanner, fallback::is_shown_to_continue};
+use super::{LogPlan, LogPlanner, Planned};
 use crate::{
     batch::{SnapshotMark, state::LogState},
     clients::openraft::OpenraftSlots,
@@ -14,7 +14,7 @@ use crate::{
     error::Result,
     inspect::SnapshotReport,
     layout::SnapshotName,
-    repair::{Refusal, RepairError, Step, replica::MergedEntries},
+    repair::{Refusal, Step, replica::MergedEntries},
     snapshot::continuity::{Base, Continuation::Contradicted, KnownId, is_past_log},
 };
 
@@ -108,7 +108,7 @@ impl LogPlanner<'_> {
 
     /// Returns `own`, unless it marks a newer local snapshot that the log may contradict. Such a
     /// file may never have been installed, and then the later entries are a deposed leader's.
-    pub(super) fn confirm_new_mark(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+    pub(super) fn confirm_new_mark(&self, own: LogPlan) -> Planned {
         let ours = self.ours.log;
         let marked = ours.ledger.state.mark.map(|mark| mark.id.index);
         let is_unconfirmed =
@@ -116,7 +116,7 @@ impl LogPlanner<'_> {
         let Some(mark) = own.state.mark.filter(is_unconfirmed) else { return Ok(own) };
         // A replica that has not committed that far may have followed the same deposed leader.
         match self.offline_replica().filter(|it| it.log.has_committed_or_marked(mark.id.index)) {
-            Some(theirs) if is_shown_to_continue(self.ours, theirs, mark.id)? => Ok(own),
+            Some(theirs) if self.pair(theirs).is_shown_to_continue(mark.id)? => Ok(own),
             Some(theirs) => self.plan_replacing(mark, theirs),
             None => self.plan_snapshot_alone(mark),
         }
@@ -131,7 +131,7 @@ impl LogPlanner<'_> {
 
     /// Returns `own`, unless it cannot rebuild the state of a snapshot whose mark may be lost.
     /// The later entries are dropped unless they are shown to continue that snapshot.
-    pub(super) fn offer_local_snapshot(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+    pub(super) fn offer_local_snapshot(&self, own: LogPlan) -> Planned {
         let ours = self.ours.log;
         let is_better = |id: &EntryId| {
             let LogState { first, next, mark, maybe_lost, .. } = own.state;
@@ -154,7 +154,7 @@ impl LogPlanner<'_> {
     }
 
     /// Plans an empty log after the local snapshot `mark`, and reports the later entries as lost.
-    fn plan_snapshot_alone(&self, mark: SnapshotMark) -> Result<LogPlan, RepairError> {
+    fn plan_snapshot_alone(&self, mark: SnapshotMark) -> Planned {
         let ours = self.ours.log;
         self.plan_after_snapshot(ours.clone(), mark, |planner| {
             let plan = planner.plan_up_to(ours.ledger.state.next, MergedEntries::default())?;

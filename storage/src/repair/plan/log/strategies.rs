@@ -6,13 +6,8 @@
 //!
 //! A strategy edits a copy of a ledger and plans again, so the checks of the direct plan apply.
 
-use super::{LogPlan, LogPlanner};
-use crate::{
-    error::Result,
-    repair::{Refusal, RepairError},
-};
-
-type Planned = Result<LogPlan, RepairError>;
+use super::{LogPlan, LogPlanner, Planned};
+use crate::repair::{Refusal, RepairError};
 
 /// The plans for which a strategy is tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

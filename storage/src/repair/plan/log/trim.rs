@@ -1,18 +1,18 @@
 //! Plans the trim that a request names. It precedes all other planning, so damage among the trimmed
 //! entries costs no later one.
 
-use super::{LogPlan, LogPlanner, not_in_log};
+use super::{LogPlan, LogPlanner, Planned, not_in_log};
 use crate::{
     assess::ledger::EntryStatus,
     batch::state::LogState,
     entry::{EntryId, Index},
-    repair::{Refusal, RepairError},
+    repair::Refusal,
     snapshot::continuity::{KnownId, leaves_gap},
 };
 
 impl LogPlanner<'_> {
     /// Like [`Self::plan_with_trim`], without the entries that the request drops at the start.
-    pub(super) fn plan_requested(&self) -> Result<LogPlan, RepairError> {
+    pub(super) fn plan_requested(&self) -> Planned {
         let old = self.ours.log.ledger.state.first;
         let Some(first) = self.repair_options.keep_from.filter(|first| *first != old) else {
             return self.plan_with_trim();

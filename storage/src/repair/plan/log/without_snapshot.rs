@@ -5,10 +5,7 @@
 //! that far, if the replica is a backup of this log, or if the caller accepts it. The local state
 //! machine may not have applied those entries.
 
-use super::{
-    LogPlan, LogPlanner,
-    fallback::{check_may_follow, is_shown_to_continue},
-};
+use super::{LogPlan, LogPlanner, Planned, fallback::check_may_follow};
 use crate::{
     assess::{AssessedLog, site::Site},
     batch::state::LogState,
@@ -19,11 +16,7 @@ use crate::{
 
 impl LogPlanner<'_> {
     /// Returns `own`, or a better plan if the replica has trimmed without a snapshot.
-    pub(super) fn plan_without_snapshot(
-        &self,
-        own: LogPlan,
-        theirs: LogSource<'_>,
-    ) -> Result<LogPlan, RepairError> {
+    pub(super) fn plan_without_snapshot(&self, own: LogPlan, theirs: LogSource<'_>) -> Planned {
         let replica = &theirs.log.ledger.state;
         let Some(prev) = uncovered_prev(theirs.log) else { return Ok(own) };
         let mut log = self.ours.log.clone();
@@ -53,7 +46,7 @@ impl LogPlanner<'_> {
 
     /// Returns `own`, or a plan that starts where a backup of this log starts, if that backup
     /// includes the lost batches. One of them has then trimmed or reset the log.
-    pub(super) fn repeat_trim_of_backup(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+    pub(super) fn repeat_trim_of_backup(&self, own: LogPlan) -> Planned {
         let ours = self.ours.log;
         let Some(theirs) = self.offline_replica() else { return Ok(own) };
         let LogState { first, prev, .. } = theirs.log.ledger.state;
@@ -74,7 +67,7 @@ impl LogPlanner<'_> {
 
     /// Returns `own`, or a plan that drops the start of the log instead of its end, if the replica
     /// has trimmed the lost entries and a lost batch may have done the same.
-    pub(super) fn offer_lost_trim(&self, own: LogPlan) -> Result<LogPlan, RepairError> {
+    pub(super) fn offer_lost_trim(&self, own: LogPlan) -> Planned {
         let ours = self.ours.log;
         let Some(theirs) = self.offline_replica() else { return Ok(own) };
         let Some(prev) = uncovered_prev(theirs.log) else { return Ok(own) };
@@ -82,7 +75,7 @@ impl LogPlanner<'_> {
         // The application cannot have applied an entry that its log never had.
         let had_prev = prev.index < ours.ledger.state.next || ours.has_committed(prev.index);
         let is_possible = had_prev && may_lack_trim(ours) && check_may_follow(ours, prev).is_ok();
-        if !(is_needed && is_possible && is_shown_to_continue(self.ours, theirs, prev)?) {
+        if !(is_needed && is_possible && self.pair(theirs).is_shown_to_continue(prev)?) {
             return Ok(own);
         }
         let mut log = ours.clone();
@@ -94,7 +87,7 @@ impl LogPlanner<'_> {
     }
 
     /// Plans `log`, whose lost trim has been repeated, unless it would still lose entries.
-    fn plan_if_complete(&self, log: &AssessedLog) -> Result<Option<LogPlan>, RepairError> {
+    fn plan_if_complete(&self, log: &AssessedLog) -> Planned<Option<LogPlan>> {
         match self.with_log(log).plan() {
             Ok(plan) if plan.loss.is_none() && plan.hopeless.is_none() => {
                 Ok(Some(LogPlan { trims_without_snapshot: true, ..plan }))
