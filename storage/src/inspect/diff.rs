@@ -47,7 +47,6 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// One replica in a comparison.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Replica {
     /// The report of its quick verification.
     pub report: VerifyReport,
@@ -71,7 +70,6 @@ fn with_damage(outcome: Outcome, is_damaged: bool) -> Outcome {
 
 /// A difference between the logs of two replicas.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Difference {
     /// The positions of the two replicas in the input.
     pub replicas: (usize, usize),
@@ -88,20 +86,23 @@ pub struct Difference {
 }
 
 /// A violation of a Raft safety property, with the index at which it was found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
     /// The entries have the same index and term but different payloads.
+    #[error(
+        "Log Matching is broken: entry {0} has the same term in both logs but different payloads"
+    )]
     Bytes(Index),
     /// The logs agree on this entry but differ at an earlier index.
+    #[error("Log Matching is broken: the logs agree on the term of entry {0} but differ before it")]
     Behind(Index),
     /// The entries differ although both logs record them as committed.
+    #[error("State Machine Safety is broken: both logs record entry {0} as committed")]
     Committed(Index),
 }
 
 /// The result of a comparison.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct DiffReport {
     /// The replicas, in the order given.
     pub replicas: Vec<Replica>,
@@ -188,21 +189,8 @@ impl ComparedEntry {
     }
 }
 
-/// The entries of one replica that could not be read.
-#[derive(Default)]
-struct Unreadable {
-    /// The first and last index of each range, in order.
-    ranges: Vec<(Index, Index)>,
-}
-
-impl Unreadable {
-    fn add(&mut self, (first, last): (Index, Index)) {
-        match self.ranges.last_mut() {
-            Some((_, end)) if *end + 1 == first => *end = last,
-            _ => self.ranges.push((first, last)),
-        }
-    }
-}
+/// The first and last index of each range that a replica could not read, in order.
+type Unreadable = Vec<(Index, Index)>;
 
 /// Sends the entries of `window` to the comparison.
 fn read(
@@ -212,17 +200,18 @@ fn read(
 ) -> Result<Unreadable> {
     let mut chunk = Vec::with_capacity(CHUNK_LEN);
     let mut chunk_bytes = 0;
-    let mut unreadable = Unreadable::default();
+    let mut unreadable = Unreadable::new();
+    let mut add_unreadable = |(first, last)| match unreadable.last_mut() {
+        Some((_, end)) if *end + 1 == first => *end = last,
+        _ => unreadable.push((first, last)),
+    };
     let summary = &window.report().summary;
-    let slots = OpenraftSlots::detect(summary.hard_state, |wanted| {
-        let (_, class, value) = summary.meta.iter().find(|(key, ..)| *key == wanted)?;
-        Some((*class, value.clone()))
-    });
+    let slots = OpenraftSlots::detect(summary.hard_state, |key| summary.slot_with_class(key));
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             LiveItem::Entry(entry) => {
                 if !entry.sound {
-                    unreadable.add((entry.id.index, entry.id.index));
+                    add_unreadable((entry.id.index, entry.id.index));
                 }
                 let mut compared = ComparedEntry::without_payload(KnownId::Stored(entry.id));
                 if !slots.is_some_and(|slots| slots.id_decides(entry.id)) {
@@ -232,17 +221,15 @@ fn read(
                 }
                 chunk.push(compared);
             }
-            LiveItem::Missing(range, _) => unreadable.add(range),
+            LiveItem::Missing(range, _) => add_unreadable(range),
         }
         debug_assert!(chunk.len() <= CHUNK_LEN, "a chunk has {} entries", chunk.len());
         if chunk.len() < CHUNK_LEN && chunk_bytes < CHUNK_BYTES {
             return ControlFlow::Continue(());
         }
         chunk_bytes = 0;
-        match to.send(std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_LEN))) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        }
+        let full = std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_LEN));
+        to.send(full).map_or(ControlFlow::Break(()), ControlFlow::Continue)
     })?;
     // Sending fails only if the comparison has already ended.
     let _ = to.send(chunk);
@@ -277,9 +264,8 @@ impl Comparison {
         let ids_only = windows.iter().map(|window| {
             let summary = &window.report().summary;
             let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
-            known
-                .map(|id| (id.index, ComparedEntry::without_payload(KnownId::Covered(id))))
-                .collect()
+            let entries = known.map(|id| ComparedEntry::without_payload(KnownId::Covered(id)));
+            entries.map(|entry| (entry.index(), entry)).collect()
         });
         let is_undamaged =
             |window: &LiveEntries| window.report().outcome().code() <= Outcome::Heals.code();
@@ -305,14 +291,11 @@ impl Comparison {
             let Some(index) = fronts.chain(known).min() else { return };
             debug_assert!(previous < Some(index), "index {index} is compared after {previous:?}");
             previous = Some(index);
-            let row: Vec<Option<ComparedEntry>> = streams
-                .iter_mut()
-                .zip(&mut self.ids_only)
-                .map(|(stream, ids)| {
-                    let known = ids.remove(&index);
-                    stream.next_if(|entry| entry.index() == index).or(known)
-                })
-                .collect();
+            let mut row = Vec::with_capacity(streams.len());
+            for (stream, ids) in streams.iter_mut().zip(&mut self.ids_only) {
+                let known = ids.remove(&index);
+                row.push(stream.next_if(|entry| entry.index() == index).or(known));
+            }
             self.row(index, &row);
         }
     }
@@ -324,7 +307,7 @@ impl Comparison {
             present += 1;
             for (a, left) in row.iter().enumerate().take(b) {
                 if let Some(left) = left {
-                    self.pair(a, left, b, right);
+                    self.pair((a, b), left, right);
                 }
             }
         }
@@ -335,17 +318,10 @@ impl Comparison {
     }
 
     /// Compares the entries that two replicas hold at one index, and records any difference.
-    fn pair(
-        &mut self,
-        left_replica: usize,
-        left: &ComparedEntry,
-        right_replica: usize,
-        right: &ComparedEntry,
-    ) {
-        let replicas = (left_replica, right_replica);
+    fn pair(&mut self, replicas: (usize, usize), left: &ComparedEntry, right: &ComparedEntry) {
         let index = left.index();
         let same_id = self.tags.is_same_entry(left.known, right.known);
-        let are_undamaged = self.undamaged[left_replica] && self.undamaged[right_replica];
+        let are_undamaged = self.undamaged[replicas.0] && self.undamaged[replicas.1];
         if same_id && !left.has_other_payload(right) {
             if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_undamaged)
             {
@@ -355,8 +331,7 @@ impl Comparison {
         }
         let commit = |at: usize| self.replicas[at].report.summary.hard_state.commit;
         // Commit index 0 shows no entry.
-        let committed =
-            are_undamaged && index.max(1) <= commit(left_replica).min(commit(right_replica));
+        let committed = are_undamaged && index.max(1) <= commit(replicas.0).min(commit(replicas.1));
         let difference = self.differences.entry(replicas).or_insert(Difference {
             replicas,
             index,
@@ -373,7 +348,7 @@ impl Comparison {
         }
     }
 
-    fn add_unreadable(&mut self, replica: usize, Unreadable { ranges }: &Unreadable) {
+    fn add_unreadable(&mut self, replica: usize, ranges: &Unreadable) {
         self.replicas[replica].missing = ranges.iter().map(|(first, last)| last - first + 1).sum();
         let shared = ranges.iter().filter(|(_, last)| Some(*last) >= self.lowest);
         self.first_unreadable = shared.map(|(first, _)| *first).chain(self.first_unreadable).min();
@@ -413,28 +388,5 @@ impl Comparison {
         };
         Finding::new(code, severity, path(b), detail)
             .entries(Some((difference.index, difference.last)), Some(right.term))
-    }
-}
-
-impl std::fmt::Display for Conflict {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Bytes(index) => write!(
-                f,
-                "Log Matching is broken: entry {index} has the same term in both logs but \
-                 different payloads"
-            ),
-            Self::Behind(index) => write!(
-                f,
-                "Log Matching is broken: the logs agree on the term of entry {index} but \
-                 differ before it"
-            ),
-            Self::Committed(index) => {
-                write!(
-                    f,
-                    "State Machine Safety is broken: both logs record entry {index} as committed"
-                )
-            }
-        }
     }
 }

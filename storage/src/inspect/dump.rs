@@ -116,7 +116,6 @@ impl BatchKind {
 
 /// Describes a batch. The rows for its contents follow it.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct BatchRow {
     /// The kind of batch.
     pub kind: BatchKind,
@@ -139,7 +138,6 @@ pub struct BatchRow {
 
 /// A change other than an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ChangeRow {
     /// Term, vote and commit.
     HardState(HardState),
@@ -170,7 +168,6 @@ pub enum ChangeRow {
 
 /// One row of a dump.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum DumpRow<'a> {
     /// A batch.
     Batch(BatchRow),
@@ -184,7 +181,6 @@ pub enum DumpRow<'a> {
 
 /// An entry and its location.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct EntryRow<'a> {
     /// The id of the entry.
     pub id: EntryId,
@@ -204,6 +200,9 @@ pub struct EntryRow<'a> {
     pub liveness: Liveness,
 }
 
+/// Receives each row, and returns whether to continue.
+type RowVisitor<'a> = &'a mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>;
+
 /// Calls `each` for every row of the log in `fs`, until it breaks.
 ///
 /// Returns the report of the initial quick verification. The damage rows of the dump are added to
@@ -211,11 +210,7 @@ pub struct EntryRow<'a> {
 ///
 /// # Errors
 /// `NotALog`; `Key`; `Io` if the directory cannot be listed. Other read errors are in the report.
-pub fn dump(
-    fs: &dyn Fs,
-    options: &DumpOptions,
-    each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
-) -> Result<VerifyReport> {
+pub fn dump(fs: &dyn Fs, options: &DumpOptions, each: RowVisitor<'_>) -> Result<VerifyReport> {
     dump_to(fs, options, each).map(|(report, ..)| report)
 }
 
@@ -224,7 +219,7 @@ pub fn dump(
 fn dump_to(
     fs: &dyn Fs,
     options: &DumpOptions,
-    each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
+    each: RowVisitor<'_>,
 ) -> Result<(VerifyReport, Option<ResumePoint>, Codec)> {
     let mut position = None;
     let quick = VerifyOptions::new().quick(true).group(options.group);
@@ -268,11 +263,7 @@ fn dump_to(
     }
     add_damage(&mut report, emitter.damage);
     report.troubles.extend(troubles);
-    if flow.is_break() {
-        // The caller stopped before the end of the log.
-        position = None;
-    }
-    Ok((report, position, codec))
+    Ok((report, position.filter(|_| flow.is_continue()), codec))
 }
 
 /// Adds the findings of damage rows that `report` does not have yet.
@@ -325,23 +316,23 @@ impl ResumePoint {
 }
 
 /// Turns the events of segment walks into rows.
-struct RowEmitter<'a, 'e> {
+struct RowEmitter<'a> {
     options: &'a DumpOptions,
     group: GroupNumber,
     decoder: Option<GroupDecoder>,
-    each: &'a mut (dyn FnMut(DumpRow<'_>) -> ControlFlow<()> + 'e),
+    each: RowVisitor<'a>,
     /// The findings of the damage rows emitted so far, up to the limit for a report.
     damage: Vec<Finding>,
     /// What has removed entries of the current segment.
     removals: Removals,
 }
 
-impl<'a, 'e> RowEmitter<'a, 'e> {
+impl<'a> RowEmitter<'a> {
     fn new(
         options: &'a DumpOptions,
         report: &VerifyReport,
         codec: &Codec,
-        each: &'a mut (dyn FnMut(DumpRow<'_>) -> ControlFlow<()> + 'e),
+        each: RowVisitor<'a>,
     ) -> Self {
         let group = report.number_of(options.group);
         let decoder = GroupDecoder::new(codec, report.summary.log_id);
@@ -396,9 +387,9 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             WalkEvent::State(at, state) => {
                 for StateRow { state, .. } in state.rows.iter().filter(|row| row.number == group) {
                     self.batch(segment, at, at.header.len())?;
-                    self.change(segment, at, ChangeRow::HardState(state.hard_state))?;
-                    if let Some(mark) = state.mark {
-                        self.change(segment, at, ChangeRow::SnapshotMark(mark))?;
+                    let mark = state.mark.map(ChangeRow::SnapshotMark);
+                    for change in [ChangeRow::HardState(state.hard_state)].into_iter().chain(mark) {
+                        self.emit_unfiltered(DumpRow::Change(segment, at.offset, change))?;
                     }
                 }
                 ControlFlow::Continue(())
@@ -452,12 +443,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         if self.options.is_filtered() { ControlFlow::Continue(()) } else { (self.each)(row) }
     }
 
-    fn batch(
-        &mut self,
-        segment: SegmentId,
-        at: &FoundBatch,
-        unpacked_len: usize,
-    ) -> ControlFlow<()> {
+    fn batch(&mut self, segment: SegmentId, at: &FoundBatch, plain_len: usize) -> ControlFlow<()> {
         let kind = match (at.state, at.header.is_marker()) {
             (true, _) => BatchKind::State,
             (false, true) => BatchKind::Marker,
@@ -468,20 +454,11 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             segment,
             offset: at.offset,
             len: at.end() - at.offset,
-            uncompressed_len: unpacked_len as u64,
+            uncompressed_len: plain_len as u64,
             sequence: at.header.seq,
             durable: at.header.durable,
             sound: at.bodies.is_ok(),
         }))
-    }
-
-    fn change(
-        &mut self,
-        segment: SegmentId,
-        at: &FoundBatch,
-        change: ChangeRow,
-    ) -> ControlFlow<()> {
-        self.emit_unfiltered(DumpRow::Change(segment, at.offset, change))
     }
 
     fn sections(&mut self, file: &SegmentFile, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
@@ -491,7 +468,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             if let Section::Entries(run) = section {
                 self.entries(file, at, &mut payloads, &run)?;
             } else if let Some(change) = ChangeRow::of(section) {
-                self.change(file.header.id, at, change)?;
+                self.emit_unfiltered(DumpRow::Change(file.header.id, at.offset, change))?;
             }
         }
         ControlFlow::Continue(())
@@ -518,17 +495,11 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             let stored = StoredEntry::in_run(at, payloads, run, i);
             let StoredEntry { id, payload, is_intact: sound, .. } = stored;
             let row = EntryRow { id, segment, offset, stored_at, payload, sound, liveness };
-            let decoder = match &mut self.decoder {
-                Some(decoder) if sound => decoder,
-                // A corrupt payload cannot be decoded, so it is shown as it is stored.
-                _ => {
-                    (self.each)(DumpRow::Entry(row))?;
-                    continue;
-                }
-            };
-            match decoder.decode(&stored) {
-                Some(ref payload) => (self.each)(DumpRow::Entry(EntryRow { payload, ..row }))?,
-                None => {
+            // A corrupt payload cannot be decoded, so it is shown as it is stored.
+            match &self.decoder.as_mut().filter(|_| sound).map(|decoder| decoder.decode(&stored)) {
+                None => (self.each)(DumpRow::Entry(row))?,
+                Some(Some(payload)) => (self.each)(DumpRow::Entry(EntryRow { payload, ..row }))?,
+                Some(None) => {
                     (self.each)(DumpRow::Entry(EntryRow { sound: false, ..row }))?;
                     self.damage(Finding::invalid_envelope(&file.path, at, id))?;
                 }

@@ -51,7 +51,6 @@ impl FieldValidity {
 
 /// One annotated field.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Field {
     /// The offset of the field in the file.
     pub offset: u64,
@@ -88,14 +87,9 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
     };
     let name = segment_name(segment);
     let file = fs.open(Dir::Root, &name, Access::Read).map_err(io("open"))?;
-    let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192")];
-    let got = read_full(&*file, &mut front, 0).map_err(io("read"))?;
-    front.truncate(got);
+    let front = read_front(&*file).map_err(io("read"))?;
     let Some(offset) = offset.filter(|offset| *offset >= BATCHES_OFFSET) else {
-        let second = usize::try_from(PAGE).expect("4096");
-        let mut fields = header(&front, 0);
-        fields.extend(header(front.get(second..).unwrap_or_default(), PAGE));
-        return Ok(fields);
+        return Ok([header(&front, 0), header(second_copy(&front), PAGE)].concat());
     };
     let found = match SegmentFile::open(fs, segment) {
         Err(Error::NewerFormat { .. }) => None,
@@ -125,19 +119,14 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     at.out.push(Field::title(base, format!("segment header, copy {}", base / PAGE + 1)));
     let computed = copy.get(..HEADER_LEN).map(|copy| crc32fast::hash(&copy[..128]));
     at.raw(8, "magic", FieldValidity::from_valid(copy.starts_with(&SEGMENT_MAGIC)));
-    at.number(2, "format major");
-    at.number(2, "format minor");
-    at.number(2, "checksum id");
-    at.number(2, "reserved");
+    at.numbers(2, &["format major", "format minor", "checksum id", "reserved"]);
     at.number(8, "features, compatible");
     let incompatible = at.number(8, "features, incompatible");
     at.number(8, "features, read-only");
     at.raw(16, "log id", FieldValidity::Unknown);
     at.number(8, "segment id");
     at.secret(8, "salt", SALT);
-    at.number(8, "created, ns since 1970");
-    at.number(8, "batch_max");
-    at.number(8, "predecessor: segment id");
+    at.numbers(8, &["created, ns since 1970", "batch_max", "predecessor: segment id"]);
     at.secret(8, "predecessor: salt", SALT);
     at.file_offset("predecessor: P");
     at.number(8, "predecessor: sequence");
@@ -218,6 +207,13 @@ impl<'a> FieldCollector<'a> {
         value
     }
 
+    /// Adds consecutive integers of `len` bytes each.
+    fn numbers(&mut self, len: usize, names: &[&str]) {
+        for name in names {
+            self.number(len, name);
+        }
+    }
+
     fn file_offset(&mut self, name: &str) {
         self.push(8, name, |bytes| (format!("{:#x}", read_le(bytes)), FieldValidity::Unknown));
     }
@@ -249,6 +245,16 @@ fn compare_crc(stored: u64, computed: u32) -> (String, FieldValidity) {
 /// Decodes a little-endian integer of at most 8 bytes.
 fn read_le(bytes: &[u8]) -> u64 {
     bytes.iter().rev().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+/// Reads the pages with the two copies of a segment's header, as far as the file has them.
+pub(crate) fn read_front(file: &dyn File) -> std::io::Result<Vec<u8>> {
+    read(file, 0, usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize"))
+}
+
+/// Returns the second page of `front`.
+pub(super) fn second_copy(front: &[u8]) -> &[u8] {
+    front.get(usize::try_from(PAGE).expect("a page fits in usize")..).unwrap_or_default()
 }
 
 /// Reads up to `len` bytes at `offset`, stopping at the end of the file.

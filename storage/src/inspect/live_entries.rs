@@ -24,8 +24,8 @@ use std::{
 use self::emitter::EntryEmitter;
 use crate::{
     assess::{
-        Assessment, Depth, Request, finding::Finding, ledger::EntryRange, site::Site,
-        stored_entry::StoredEntry, troubles::Troubles,
+        AssessedSegment, Assessment, Depth, Request, finding::Finding, ledger::EntryRange,
+        site::Site, stored_entry::StoredEntry, troubles::Troubles,
     },
     batch::groups::GroupNumber,
     entry::{EntryId, Index},
@@ -38,8 +38,6 @@ use crate::{
         verify::{Verified, VerifyOptions, verify_for_reading},
     },
     layout::SegmentId,
-    segment::flipped::Correction,
-    segment::{header::SegmentHeader, scan::FoundBatch},
 };
 
 /// A live entry: one that has been neither truncated nor trimmed.
@@ -66,15 +64,11 @@ pub struct LiveEntry<'a> {
 }
 
 impl<'a> LiveEntry<'a> {
-    /// Describes an entry of `batch`, assuming that its stored bytes are the plaintext.
-    fn new(stored: &StoredEntry<'a>, segment: SegmentId, batch: &FoundBatch) -> Self {
-        Self { sequence: batch.header.seq, ..Self::without_header(stored, segment, batch.offset) }
-    }
-
-    fn without_header(stored: &StoredEntry<'a>, segment: SegmentId, offset: u64) -> Self {
+    /// Describes an entry, assuming that its stored bytes are the plaintext.
+    fn new(stored: &StoredEntry<'a>, Site { segment, offset }: Site, sequence: u64) -> Self {
         let StoredEntry { id, payload, len, crc, is_intact: sound, .. } = *stored;
         let plaintext = Plaintext { len: Some(len), crc: Some(crc) };
-        Self { id, segment, offset, sequence: 0, crc, payload, sound, refilled: false, plaintext }
+        Self { id, segment, offset, sequence, crc, payload, sound, refilled: false, plaintext }
     }
 
     /// Returns the CRC of the payload that the application wrote, even if that is unreadable now.
@@ -102,19 +96,6 @@ pub enum LiveItem<'a> {
     Missing((Index, Index), Option<Finding>),
 }
 
-/// A segment as it was when the view was created.
-#[derive(Debug)]
-struct SegmentView {
-    header: SegmentHeader,
-    sealed: Option<u64>,
-    /// Nothing at or beyond this offset is read.
-    end: u64,
-    corrections: Vec<Correction>,
-    /// The group's rows in the index file, if that replaced a scan and the segment may hold
-    /// truncated copies of live entries.
-    rows: Vec<IndexRow>,
-}
-
 /// A point-in-time, read-only view of the live entries of a log.
 #[derive(Debug)]
 pub struct LiveEntries {
@@ -124,7 +105,11 @@ pub struct LiveEntries {
     span: Option<(Index, Index)>,
     /// Sorted by entry index. Entries that are in doubt count as missing.
     ranges: Vec<EntryRange>,
-    segments: BTreeMap<SegmentId, SegmentView>,
+    /// The segments as they were when the view was created.
+    segments: BTreeMap<SegmentId, AssessedSegment>,
+    /// The group's rows in each index file that replaced a scan, if the segment may hold truncated
+    /// copies of live entries.
+    rows: BTreeMap<SegmentId, Vec<IndexRow>>,
     /// The finding about each gap or lost segment.
     causes: BTreeMap<Site, Finding>,
     /// The read errors that make `ranges` incomplete.
@@ -160,7 +145,7 @@ impl LiveEntries {
             verify_for_reading(fs, quick, keys)?;
         let group = report.number_of(key);
         let is_damaged = report.may_have_lost_changes(group);
-        let mut rows = listed_rows(fs, &store, group).filter(|_| !is_damaged);
+        let rows = listed_rows(fs, &store, group).filter(|_| !is_damaged);
         let mut troubles = Troubles::default();
         if rows.is_none() {
             let codec = store.codec;
@@ -176,16 +161,8 @@ impl LiveEntries {
         // In a quick assessment without findings, a doubt comes only from a running writer.
         let ranges =
             if rows.is_some() { ledger.ranges } else { ledger.certain_ranges(0).collect() };
-        let segments = store.segments.iter().map(|segment| {
-            let id = segment.header.id;
-            let sealed = segment.sealed_len;
-            let rows = rows.as_mut().and_then(|rows| rows.remove(&id)).unwrap_or_default();
-            let corrections = segment.corrections.clone();
-            (
-                id,
-                SegmentView { header: segment.header, sealed, end: segment.end, corrections, rows },
-            )
-        });
+        // The view needs no counts, and those grow with the number of groups.
+        store.segments.iter_mut().for_each(|segment| segment.groups.clear());
         let lost = store.defects.into_iter().filter(|defect| defect.scope.writers().is_some());
         Ok(Self {
             report,
@@ -193,7 +170,8 @@ impl LiveEntries {
             group,
             span: (first < next).then(|| (first, next - 1)),
             ranges,
-            segments: segments.collect(),
+            segments: store.segments.into_iter().map(|it| (it.header.id, it)).collect(),
+            rows: rows.unwrap_or_default(),
             causes: lost.map(|defect| (defect.site, defect.finding)).collect(),
             troubles,
         })

@@ -57,7 +57,7 @@ impl Summary {
     /// Returns the value of a metadata slot, if it is in [`Self::meta`].
     #[must_use]
     pub fn slot(&self, key: u64) -> Option<Bytes> {
-        self.meta.iter().find(|(found, ..)| *found == key).map(|(.., value)| value.clone())
+        self.slot_with_class(key).map(|(_, value)| value)
     }
 
     /// Returns whether `own` is the id of the last entry of `snapshot`. It was read from this log
@@ -70,6 +70,10 @@ impl Summary {
 
     pub(super) fn is_raft_node(&self) -> bool {
         is_raft_node(|key| self.slot_of(key, Class::Ordered))
+    }
+
+    pub(super) fn slot_with_class(&self, key: u64) -> Option<(Class, Bytes)> {
+        self.meta.iter().find(|slot| slot.0 == key).map(|(_, class, value)| (*class, value.clone()))
     }
 
     fn slot_of(&self, key: u64, class: Class) -> Option<&Bytes> {

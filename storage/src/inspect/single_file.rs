@@ -12,16 +12,15 @@ use std::{
     time::Duration,
 };
 
+use super::hex::{read_front, second_copy};
 use crate::{
-    batch::PAGE,
     error::{Error, Result},
     fs::{
         Access, Dir, DirEntry, File, Fs, Kind, LockState,
         forward::{forward, read_only},
-        read_full,
     },
     layout::{Classified, classify, segment_name},
-    segment::header::{BATCHES_OFFSET, SEGMENT_MAGIC, SegmentHeader},
+    segment::header::{SEGMENT_MAGIC, SegmentHeader},
 };
 
 /// A read-only file system that exposes a single segment file as a log directory.
@@ -45,13 +44,12 @@ impl<F: Fs> SingleSegmentFs<F> {
         let path = inner.root().join(name);
         let file =
             inner.open(Dir::Root, name, Access::Read).map_err(|e| Error::io("open", &path, e))?;
-        let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192")];
-        let got = read_full(&*file, &mut front, 0).map_err(|e| Error::io("read", &path, e))?;
-        let id = match (SegmentHeader::decode(&front[..got]), classify(Dir::Root, name)) {
+        let front = read_front(&*file).map_err(|e| Error::io("read", &path, e))?;
+        let id = match (SegmentHeader::decode(&front), classify(Dir::Root, name)) {
             (Ok(header), _) => header.id,
             (Err(_), Classified::Segment(id)) => id,
             // With the right magic, this is a segment whose header is corrupt or of a newer format.
-            (Err(_), _) if has_magic(&front[..got]) => 1,
+            (Err(_), _) if has_magic(&front) => 1,
             (Err(_), _) => return Err(Error::NotALog { path }),
         };
         Ok(Self { inner, name: name.to_owned(), called: segment_name(id) })
@@ -60,8 +58,7 @@ impl<F: Fs> SingleSegmentFs<F> {
 
 /// Returns whether either copy of the header starts with the segment magic.
 fn has_magic(front: &[u8]) -> bool {
-    let second = front.get(usize::try_from(PAGE).expect("4096")..).unwrap_or_default();
-    front.starts_with(&SEGMENT_MAGIC) || second.starts_with(&SEGMENT_MAGIC)
+    front.starts_with(&SEGMENT_MAGIC) || second_copy(front).starts_with(&SEGMENT_MAGIC)
 }
 
 impl<F: Fs> Fs for SingleSegmentFs<F> {

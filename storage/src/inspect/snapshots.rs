@@ -66,8 +66,7 @@ fn check_lone_file(
     match checked {
         Ok(()) => {}
         Err(Error::Corrupt(damage)) => {
-            let detail = damage.reason.to_string();
-            let finding = Finding::new(Code::W501, Severity::Warning, &damage.file, detail);
+            let finding = Finding::warning(Code::W501, &damage.file, damage.reason);
             report.findings.push(finding.at(damage.offset, 0));
         }
         Err(e) => {
@@ -86,10 +85,8 @@ fn check_file(
     let path = fs.file_path(Dir::Snapshots, &file.name);
     let note = |detail| Finding::new(Code::W103, Severity::Note, &path, detail);
     let Ok(at) = report.groups.binary_search_by_key(&number, |group| group.number) else {
-        let may_be_lost = report.findings.iter().any(|finding| {
-            let is_loss = finding.is_gap() || finding.is_lost_file();
-            is_loss && finding.severity == Severity::Error && finding.numbers.is_empty()
-        });
+        let mut losses = report.findings.iter().filter(|it| it.is_gap() || it.is_lost_file());
+        let may_be_lost = losses.any(|finding| finding.numbers.is_empty());
         let detail = match may_be_lost || report.log_with_lost_end(0).is_some() {
             true => "its group was removed, or the damage destroyed the record of the group",
             false => "its group was removed; the file will be deleted automatically",

@@ -20,7 +20,6 @@ const TERMS_MAX: usize = 4096;
 
 /// A number of items and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Count {
     /// The number of items.
     pub count: u64,
@@ -37,7 +36,6 @@ impl Count {
 
 /// Statistics about everything written to a log, including entries that were later truncated.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Stats {
     /// Entries by term.
     pub terms: BTreeMap<Term, Count>,

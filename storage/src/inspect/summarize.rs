@@ -15,15 +15,18 @@ use crate::{
         AssessedLog, Assessment,
         finding::{Code, Finding, Severity},
         group::HiddenHardState,
+        ledger::EntryRange,
     },
     batch::{
         groups::{GroupNumber, corruption::GroupCorruption},
         state::LogState,
     },
     directory::Inventory,
+    entry::EntryId,
     envelope::Mode,
     error::{Error, GroupError, Result},
     fs::Fs,
+    hard_state::HardState,
     segment::{length::LengthVerdict, segment_path, verdict::Verdict},
     snapshot::continuity::leaves_gap,
 };
@@ -138,21 +141,16 @@ fn check_consistency(
     path: &Path,
     findings: &mut Vec<Finding>,
 ) {
-    let hs = state.hard_state;
+    let LogState { next, hard_state: HardState { term, commit, .. }, .. } = *state;
     let finding = |code, detail: String| Finding::error(code, path, detail).for_group(number);
-    if hs.commit > 0 && hs.commit >= state.next {
-        let detail = format!(
-            "the commit index is {} but the log ends before entry {}",
-            hs.commit, state.next
-        );
+    if commit > 0 && commit >= next {
+        let detail = format!("the commit index is {commit} but the log ends before entry {next}");
         findings.push(finding(Code::W403, detail));
     }
     // A term of 0 means that the application keeps its hard state elsewhere.
-    if let Some(last) = state.last_id().filter(|last| hs.term > 0 && last.term > hs.term) {
-        let detail = format!(
-            "the hard state has term {} but entry {} has term {}",
-            hs.term, last.index, last.term
-        );
+    if let Some(last) = state.last_id().filter(|last| term > 0 && last.term > term) {
+        let EntryId { index, term: later, .. } = last;
+        let detail = format!("the hard state has term {term} but entry {index} has term {later}");
         findings.push(finding(Code::W404, detail).entry(last));
     }
 }
@@ -179,22 +177,18 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
     let log_id = store.segments.last().map(|_| store.log_id.of_group(number));
     // The open or repair that marked a group as corrupt has recorded a lost vote.
     let hidden = if log.is_marked_corrupt() { HiddenHardState::default() } else { log.hidden };
-    let is_used = log.is_used();
-    let mut summary = Summary { log_id, hidden, is_used, ..Summary::default() };
+    let mut summary = Summary { log_id, hidden, is_used: log.is_used(), ..Summary::default() };
     if store.ending.is_some() {
         summary = Summary {
-            log_id,
             window: log.is_current().then_some((state.first, state.next)),
             prev: state.prev_id(),
             last: state.last_id(),
             hard_state: state.hard_state,
             slots: state.slots.len(),
-            meta: Vec::new(),
             mark: state.mark,
             maybe_lost: state.maybe_lost,
             loss: state.data_loss(),
-            hidden,
-            is_used,
+            ..summary
         };
         // The default codec would pass encrypted values through.
         if store.codec.mode() == store.newest().header.mode() {
@@ -206,15 +200,14 @@ fn group_summary(store: &Assessment, log: &AssessedLog, state: &LogState) -> Gro
         }
     }
     let stored = || log.ledger.ranges.iter().filter(|it| store.segment(it.home.segment).is_some());
+    let total = |of: fn(&EntryRange) -> u64| stored().map(of).fold(0, u64::saturating_add);
     let is_corrupt = store.recorded_corrupt.contains_key(&number);
     GroupSummary {
         key: log.key,
         number,
         log: summary,
-        bytes: stored().fold(0, |sum: u64, range| sum.saturating_add(range.bytes())),
-        change_count: stored()
-            .fold(0, |sum: u64, it| sum.saturating_add(it.change_count()))
-            .saturating_sub(1),
+        bytes: total(EntryRange::bytes),
+        change_count: total(EntryRange::change_count).saturating_sub(1),
         oldest: stored().map(|range| range.home.segment).min(),
         condition: if is_corrupt { Condition::Corrupt } else { Condition::Whole },
         verified: false,

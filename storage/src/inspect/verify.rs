@@ -168,7 +168,7 @@ pub(super) fn verify_as_summary(
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Verified> {
     let disk = Reread::new(fs);
-    let mut verified = repeat(|| verify_once(&disk, options, keys, Purpose::Summary, progress))?;
+    let mut verified = repeat(|| verify_once(&disk, options, keys, true, progress))?;
     let Verified { report, assessment, .. } = &mut verified;
     let lost = disk.lost_ranges();
     report.unreadable_bytes = lost.iter().map(|(.., range)| range.end - range.start).sum();
@@ -185,7 +185,7 @@ pub(crate) fn verify_for_reading(
     options: VerifyOptions,
     keys: &[MasterKey],
 ) -> Result<Verified> {
-    repeat(|| verify_once(fs, options, Some(keys), Purpose::Reading, &mut |_| {}))
+    repeat(|| verify_once(fs, options, Some(keys), false, &mut |_| {}))
 }
 
 /// Runs `verify_once` until its findings are confirmed.
@@ -239,20 +239,12 @@ fn keep_repeated_findings(before: &VerifyReport, mut again: VerifyReport) -> Ver
     again
 }
 
-/// What the caller does with the assessment.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
-    /// It only reports the findings and totals.
-    Summary,
-    /// It reads the entries that the assessment locates.
-    Reading,
-}
-
+/// `is_summary` is as for [`Request`].
 fn verify_once(
     fs: &dyn Fs,
     options: VerifyOptions,
     keys: Option<&[MasterKey]>,
-    purpose: Purpose,
+    is_summary: bool,
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Verified> {
     let device = Uncached::new(fs);
@@ -275,7 +267,6 @@ fn verify_once(
     };
     let threads = options.thread_count();
     let depth = if options.quick { Depth::Quick } else { Depth::Entries };
-    let is_summary = purpose == Purpose::Summary;
     let request = Request { threads, is_summary, ..Request::new(fs, &found, &codec, depth) };
     let assessment = request.run_with(headers, &mut |id, len| read(&segment_name(id), len));
     let mut report = summarize(fs, &found, &assessment, options.group)?;

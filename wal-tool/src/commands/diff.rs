@@ -117,7 +117,6 @@ fn difference(difference: &Difference, dirs: &[PathBuf]) -> Value {
             Conflict::Bytes(index) => ("log matching: other bytes", index),
             Conflict::Behind(index) => ("log matching: equal behind a difference", index),
             Conflict::Committed(index) => ("state machine safety", index),
-            _ => ("unknown violation", difference.index),
         };
         json!({ "what": what, "index": index, "says": broken.to_string() })
     });

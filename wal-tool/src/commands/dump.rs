@@ -426,7 +426,6 @@ impl Printer<'_> {
             }
             DumpRow::Entry(entry) => self.entry(entry, decoded),
             DumpRow::Damage(finding) => findings::print(finding, &self.args.dir, self.out),
-            _ => Ok(()),
         }
     }
 

@@ -13,7 +13,7 @@
 
 use std::{io, ops::ControlFlow};
 
-use super::{DumpOptions, DumpRow, ResumePoint, RowEmitter, add_damage, dump_to};
+use super::{DumpOptions, ResumePoint, RowEmitter, RowVisitor, add_damage, dump_to};
 use crate::{
     assess::finding::ReadFailure,
     directory::list_files,
@@ -23,7 +23,7 @@ use crate::{
     layout::SegmentId,
     segment::{
         file::SegmentFile,
-        header::{BATCHES_OFFSET, Predecessor},
+        header::{BATCHES_OFFSET, SegmentHeader},
         scan::{Scan, ScanStep},
         segment_path,
         walk::WalkEvent,
@@ -42,7 +42,7 @@ const IDLE_POLLS_MIN: u64 = 16;
 pub fn follow(
     fs: &dyn Fs,
     options: &DumpOptions,
-    each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
+    each: RowVisitor<'_>,
     wait: &mut dyn FnMut(&[ReadFailure]) -> ControlFlow<()>,
 ) -> Result<VerifyReport> {
     let (mut report, position, codec) = dump_to(fs, options, each)?;
@@ -70,26 +70,20 @@ pub fn follow(
 /// The point to continue from, unless the caller has stopped the dump.
 type Polled = Result<ControlFlow<(), ResumePoint>>;
 
-struct Follower<'a, 'e> {
+struct Follower<'a> {
     fs: &'a dyn Fs,
-    emitter: RowEmitter<'a, 'e>,
+    emitter: RowEmitter<'a>,
     troubles: &'a mut Vec<ReadFailure>,
     /// The number of consecutive polls that found nothing.
     idle_count: u64,
 }
 
-/// The oldest readable segment after the current one.
-struct NextSegment {
-    at: ResumePoint,
-    predecessor: Option<Predecessor>,
-}
-
-impl Follower<'_, '_> {
+impl Follower<'_> {
     /// Emits the rows that one segment has after `at`.
     fn poll(&mut self, at: ResumePoint) -> Polled {
         // Check for a successor first. If one exists, it records this segment's final length.
         let next = self.successor(at.segment)?;
-        let predecessor = next.as_ref().and_then(|next| next.predecessor);
+        let predecessor = next.and_then(|next| next.predecessor);
         let sealed = predecessor.filter(|record| record.id == at.segment);
         let sealed_len = sealed.map(|record| record.sealed_len);
         let file = SegmentFile::open(self.fs, at.segment);
@@ -105,7 +99,10 @@ impl Follower<'_, '_> {
         if let Some(skipped) = predecessor.filter(|record| record.id > at.segment) {
             self.report_deleted(skipped.id);
         }
-        Ok(polled.map_continue(|at| next.map_or(at, |next| next.at)))
+        let Some(SegmentHeader { id: segment, .. }) = next else { return Ok(polled) };
+        let seq = predecessor.map_or(0, |record| record.last_seq);
+        let start = ResumePoint { segment, offset: BATCHES_OFFSET, seq, is_at_damage: false };
+        Ok(polled.map_continue(|_| start))
     }
 
     fn read(&mut self, file: &SegmentFile, sealed_len: Option<u64>, from: ResumePoint) -> Polled {
@@ -126,13 +123,8 @@ impl Follower<'_, '_> {
     }
 
     /// Emits batches up to the first one that is invalid, which may be a write in progress.
-    fn read_valid(
-        &mut self,
-        file: &SegmentFile,
-        sealed_len: Option<u64>,
-        mut at: ResumePoint,
-    ) -> Polled {
-        let context = file.read_context(sealed_len);
+    fn read_valid(&mut self, file: &SegmentFile, end: Option<u64>, mut at: ResumePoint) -> Polled {
+        let context = file.read_context(end);
         let mut scan = Scan::new(&*file.file, context, at.offset, at.seq);
         while let (ScanStep::Batch(batch), bytes) = scan.next().map_err(|e| file.io(e))? {
             let event = if batch.state {
@@ -146,26 +138,17 @@ impl Follower<'_, '_> {
             if self.emitter.on_event(file, event).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
-            at = ResumePoint {
-                offset: batch.end(),
-                seq: batch.header.seq,
-                is_at_damage: false,
-                ..at
-            };
+            (at.offset, at.seq, at.is_at_damage) = (batch.end(), batch.header.seq, false);
         }
         Ok(ControlFlow::Continue(at))
     }
 
-    fn successor(&mut self, id: SegmentId) -> Result<Option<NextSegment>> {
+    /// Returns the header of the oldest readable segment after `id`.
+    fn successor(&mut self, id: SegmentId) -> Result<Option<SegmentHeader>> {
         let found = list_files(self.fs)?;
         for (&segment, _) in found.segments.range(id.saturating_add(1)..) {
             match SegmentFile::open(self.fs, segment) {
-                Ok(file) => {
-                    let seq = file.first_seq();
-                    let at =
-                        ResumePoint { segment, offset: BATCHES_OFFSET, seq, is_at_damage: false };
-                    return Ok(Some(NextSegment { at, predecessor: file.header.predecessor }));
-                }
+                Ok(file) => return Ok(Some(file.header)),
                 // If the dump needed it, the next segment names it.
                 Err(_) if is_deleted(self.fs, segment) => {}
                 Err(e) if e.shows_loss() => self.report(segment, &e),

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use super::{DAMAGE_MAX, DumpOptions, DumpRow, EntryRow, Liveness};
+use super::{DAMAGE_MAX, DumpOptions, DumpRow, EntryRow, Liveness, RowVisitor};
 use crate::{
     assess::finding::{Code, Finding},
     entry::Index,
@@ -20,11 +20,7 @@ use crate::{
 ///
 /// # Errors
 /// `NotALog`, `Key`, `Io`.
-pub fn dump_live(
-    fs: &dyn Fs,
-    options: &DumpOptions,
-    each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
-) -> Result<VerifyReport> {
+pub fn dump_live(fs: &dyn Fs, options: &DumpOptions, each: RowVisitor<'_>) -> Result<VerifyReport> {
     let view = LiveEntries::with_keys(fs, options.group, &options.keys)?;
     let mut report = view.report().clone();
     let options = options.resolve_tail(&report);

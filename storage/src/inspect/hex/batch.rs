@@ -51,8 +51,7 @@ pub(super) fn fields(
     at.crc("head CRC", sums.map(|(_, computed)| computed));
     let sections_len = at.number(4, "sections, bytes");
     let bodies_len = at.number(4, "bodies, bytes");
-    at.number(8, "sequence");
-    at.number(8, "durable");
+    at.numbers(8, &["sequence", "durable"]);
     flags_and_digest(&mut at, context, &bytes);
     let limit = context.map_or(u64::MAX, |context| context.len_max(at.bytes));
     let total = pad8(BATCH_HEADER_LEN) as u64 + sections_len + bodies_len;
@@ -134,8 +133,7 @@ fn section(
         (kind.to_string(), if known { FieldValidity::Unknown } else { FieldValidity::No })
     });
     at.number(2, "flags");
-    at.number(4, "length");
-    at.number(4, "group");
+    at.numbers(4, &["length", "group"]);
     at.number(4, link_name);
     let len = usize::try_from(len.min(left - SECTION_HEADER_LEN as u64)).unwrap_or(usize::MAX);
     let content = at.bytes.get(..len).unwrap_or(at.bytes);
@@ -175,31 +173,19 @@ fn kind_name(kind: u16) -> &'static str {
 fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<DeclaredBody>) {
     match kind {
         kind::ENTRIES | kind::REWRITE => entries(at, bodies),
-        kind::CREATE => {
-            at.number(8, "key");
-            at.number(8, "first index");
-        }
+        kind::CREATE => at.numbers(8, &["key", "first index"]),
         kind::REWRITE_LOST => {
             id(at);
-            at.number(4, "CRC");
-            at.number(4, "is the CRC known");
+            at.numbers(4, &["CRC", "is the CRC known"]);
             last_checksum(at);
         }
         kind::SUMMARY => summary(at),
         kind::PACKED => packed::contents(at, kind_name),
-        kind::HARD_STATE => {
-            for name in ["term", "vote", "commit", "has a vote"] {
-                at.number(8, name);
-            }
-        }
+        kind::HARD_STATE => at.numbers(8, &["term", "vote", "commit", "has a vote"]),
         kind::META => slot(at, bodies),
-        kind::TRUNCATE_FROM => {
-            at.number(8, "first index dropped");
-        }
+        kind::TRUNCATE_FROM => at.numbers(8, &["first index dropped"]),
         kind::TRIM_BEFORE | kind::RESET => {
-            for name in ["new first index", "id before it is known", "its term", "its tag"] {
-                at.number(8, name);
-            }
+            at.numbers(8, &["new first index", "id before it is known", "its term", "its tag"])
         }
         kind::SNAPSHOT_MARK => mark(at),
         kind::REFILL => {
@@ -222,23 +208,19 @@ fn last_checksum(at: &mut FieldCollector<'_>) {
 }
 
 fn summary(at: &mut FieldCollector<'_>) {
-    at.number(8, "sequence of the marker before");
-    at.number(8, "oldest segment that counts");
-    at.number(4, "number of the next group");
-    at.number(4, "speaks of all groups");
+    at.numbers(8, &["sequence of the marker before", "oldest segment that counts"]);
+    at.numbers(4, &["number of the next group", "speaks of all groups"]);
     for _ in 0..ENTRIES_MAX {
         if at.bytes.len() < 8 {
             break;
         }
-        at.number(4, "group that wrote");
-        at.number(4, "so many sequences ago");
+        at.numbers(4, &["group that wrote", "so many sequences ago"]);
     }
 }
 
 fn id(at: &mut FieldCollector<'_>) -> Index {
     let index = at.number(8, "index");
-    at.number(8, "term");
-    at.number(8, "tag");
+    at.numbers(8, &["term", "tag"]);
     index
 }
 
@@ -280,29 +262,16 @@ fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
     }
     // The plaintext checksums follow the whole table, which may not have been shown in full.
     for i in (0..count).take_while(|_| checksum_len > 0 && count <= ENTRIES_MAX) {
-        at.raw(
-            checksum_len,
-            &format!("entry {}: plain sum", first.saturating_add(i)),
-            FieldValidity::Unknown,
-        );
+        let name = format!("entry {}: plain sum", first.saturating_add(i));
+        at.raw(checksum_len, &name, FieldValidity::Unknown);
     }
 }
 
 fn state(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
-    for name in [
-        "present, bits",
-        "first index",
-        "next index",
-        "term before the window",
-        "tag before the window",
-        "term of the last entry",
-        "tag of the last entry",
-        "term",
-        "vote",
-        "commit",
-    ] {
-        at.number(8, name);
-    }
+    at.numbers(8, &["present, bits", "first index", "next index"]);
+    at.numbers(8, &["term before the window", "tag before the window"]);
+    at.numbers(8, &["term of the last entry", "tag of the last entry"]);
+    at.numbers(8, &["term", "vote", "commit"]);
     mark(at);
     at.number(8, "maybe lost from");
     at.raw(32, "reserved", FieldValidity::Unknown);

@@ -2,11 +2,13 @@
 
 use std::ops::{ControlFlow, RangeInclusive};
 
-use super::{LiveEntries, LiveEntry, LiveItem, Plaintext, SegmentView};
+use super::{LiveEntries, LiveEntry, LiveItem, Plaintext};
 use crate::{
     assess::{
+        AssessedSegment,
         finding::{Code, Finding},
         ledger::{EntryLocation, EntryRange, Origin},
+        site::Site,
         stored_entry::StoredEntry,
     },
     batch::{
@@ -25,8 +27,8 @@ use crate::{
     },
 };
 
-/// Breaks with the error that ends the iteration, or with `None` if the caller has ended it.
-type Flow<T = ()> = ControlFlow<Option<Error>, T>;
+/// Fails with the error that ends the iteration, or with `None` if the caller has ended it.
+type Flow<T = ()> = Result<T, Option<Error>>;
 
 pub(super) struct EntryEmitter<'a, 'e> {
     fs: &'a dyn Fs,
@@ -56,7 +58,7 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
     }
 
     pub(super) fn run(mut self) -> Result<()> {
-        self.emit_all().break_value().flatten().map_or(Ok(()), Err)
+        self.emit_all().or_else(|error| error.map_or(Ok(()), Err))
     }
 
     fn emit_all(&mut self) -> Flow {
@@ -84,36 +86,35 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
 
     /// Emits the live entries that were appended to a segment, and all others between them.
     fn walk(&mut self, id: SegmentId) -> Flow {
-        let Some((view, file)) = self.open(id)? else { return Flow::Continue(()) };
-        let mut flow = Flow::Continue(());
-        let walked = file.walk(view.sealed, WalkChecks::Thorough, |event| {
+        let Some((view, file)) = self.open(id)? else { return Ok(()) };
+        let mut flow = Ok(());
+        let walked = file.walk(view.sealed_len, WalkChecks::Thorough, |event| {
             flow = match event {
                 WalkEvent::Batch(at, ..) if at.offset >= view.end => return ControlFlow::Break(()),
                 WalkEvent::Batch(at, bytes, _) => self.emit_appended(&file, at, bytes),
                 WalkEvent::BadBody(bad) => self.emit_appended(&file, bad.at, bad.bytes),
                 WalkEvent::Gap(gap) => {
                     self.cause = Some(Finding::gap(&file.path, &gap));
-                    Flow::Continue(())
+                    Ok(())
                 }
-                _ => Flow::Continue(()),
+                _ => Ok(()),
             };
-            let is_done = flow.is_break() || self.next == self.end;
+            let is_done = flow.is_err() || self.next == self.end;
             if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         flow?;
-        or_stop(walked.map(drop))
+        Ok(walked.map(drop)?)
     }
 
     /// Opens a segment, unless it was deleted or replaced after the view was created.
-    fn open(&self, id: SegmentId) -> Flow<Option<(&'a SegmentView, SegmentFile)>> {
-        let Some(view) = self.view.segments.get(&id) else { return Flow::Continue(None) };
+    fn open(&self, id: SegmentId) -> Flow<Option<(&'a AssessedSegment, SegmentFile)>> {
+        let Some(view) = self.view.segments.get(&id) else { return Ok(None) };
         match SegmentFile::open(self.fs, id) {
-            Ok(file) if file.header == view.header => Flow::Continue(Some((
-                view,
-                file.zero_extended(view.sealed).corrected(&view.corrections),
-            ))),
-            Err(e) if !e.is_not_found() => Flow::Break(Some(e)),
-            _ => Flow::Continue(None),
+            Ok(file) if file.header == view.header => {
+                Ok(Some((view, file.zero_extended(view.sealed_len).corrected(&view.corrections))))
+            }
+            Err(e) if !e.is_not_found() => Err(Some(e)),
+            _ => Ok(None),
         }
     }
 
@@ -135,17 +136,17 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
                 }
             }
         }
-        Flow::Continue(())
+        Ok(())
     }
 
     /// Returns whether the entry `index` in the batch at `offset` is live. A copy that was
     /// truncated precedes the location of the live one.
     fn is_live_copy(&self, index: Index, segment: SegmentId, offset: u64) -> bool {
-        let LiveEntries { ranges, segments, .. } = self.view;
+        let LiveEntries { ranges, rows, .. } = self.view;
         let range = ranges.get(ranges.partition_point(|range| range.last < index));
         let location =
             range.filter(|range| range.first <= index).and_then(|it| it.status.location());
-        let rows = segments.get(&segment).map_or(&[][..], |view| &view.rows);
+        let rows = rows.get(&segment).map_or(&[][..], Vec::as_slice);
         let row = rows[..rows.partition_point(|row| row.first <= index)].last();
         location.is_some_and(|it| {
             (it.segment, it.origin) == (segment, Origin::Append) && it.offset <= offset
@@ -155,7 +156,7 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
     /// Emits the refilled and rewritten entries before `end`. All others up to there are missing.
     fn skip_to(&mut self, end: Index) -> Flow {
         if self.next >= end {
-            return Flow::Continue(());
+            return Ok(());
         }
         for range in self.ranges(end) {
             self.next = self.next.max(range.first);
@@ -175,33 +176,32 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
             self.next = next;
         }
         self.next = end;
-        Flow::Continue(())
+        Ok(())
     }
 
     /// Emits the only entry of `range`, whose batch header is damaged.
     fn emit_lone(&mut self, range: &EntryRange, location: EntryLocation, lone: LoneEntry) -> Flow {
         let EntryLocation { segment, offset, .. } = location;
-        let Some((_, file)) = self.open(segment)? else { return Flow::Continue(()) };
-        let found = range.status.id(self.next).zip(or_stop(file.read_lone(offset, lone))?);
-        let Some((id, ref payload)) = found else { return Flow::Continue(()) };
+        let Some((_, file)) = self.open(segment)? else { return Ok(()) };
+        let found = range.status.id(self.next).zip(file.read_lone(offset, lone)?);
+        let Some((id, ref payload)) = found else { return Ok(()) };
         let crc = crc32fast::hash(payload);
         let checksum = plain_checksum(crc, &[]);
         let stored =
             StoredEntry { id, payload, len: payload.len(), crc, checksum, is_intact: true };
-        self.emit(&stored, LiveEntry::without_header(&stored, segment, offset))
+        self.emit(&stored, LiveEntry::new(&stored, location.site(), 0))
     }
 
     /// Emits the entries before `end` from the batch at `location`, which refilled or rewrote them.
     fn emit_copies(&mut self, location: EntryLocation, end: Index) -> Flow {
         let EntryLocation { segment, offset, origin } = location;
-        let Some((view, file)) = self.open(segment)? else { return Flow::Continue(()) };
-        let batch = file.read_batch(view.sealed, offset);
-        let batch =
-            if origin == Origin::Refill { unless_lost(batch).map(Option::flatten) } else { batch };
-        let Some((at, bytes)) = or_stop(batch)? else {
+        let Some((view, file)) = self.open(segment)? else { return Ok(()) };
+        let batch = file.read_batch(view.sealed_len, offset);
+        let batch = if origin == Origin::Refill { unless_lost(batch)?.flatten() } else { batch? };
+        let Some((at, bytes)) = batch else {
             let detail = "cannot read the batch that they were refilled or rewritten in";
             self.cause = Some(Finding::error(Code::W201, &file.path, detail).at(offset, 0));
-            return Flow::Continue(());
+            return Ok(());
         };
         let sections = file.sections_of(self.view.group, &at, &bytes);
         let mut payloads = Payloads::of(&bytes);
@@ -211,10 +211,10 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
             let last = sections.filter(is_next).last();
             let Some(refill) = last.and_then(|it| StoredEntry::in_refill(&at, &mut payloads, it))
             else {
-                return Flow::Continue(());
+                return Ok(());
             };
-            let live = LiveEntry { refilled: true, ..LiveEntry::new(&refill, segment, &at) };
-            return self.emit(&refill, live);
+            let live = LiveEntry::new(&refill, location.site(), at.header.seq);
+            return self.emit(&refill, LiveEntry { refilled: true, ..live });
         }
         for section in sections {
             let Section::Rewrite(run) = section else { continue };
@@ -223,7 +223,7 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
                 self.emit_from_run(&run, segment, &at, &mut payloads)?;
             }
         }
-        Flow::Continue(())
+        Ok(())
     }
 
     /// Emits the next entry, which `run` holds.
@@ -239,7 +239,10 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
         let i = u32::try_from(index - run.first.index).unwrap_or(u32::MAX);
         debug_assert!(i < run.count, "entry {index} is number {i} of {}", run.count);
         let stored = StoredEntry::in_run(at, payloads, run, i);
-        self.emit(&stored, LiveEntry::new(&stored, segment, at))
+        self.emit(
+            &stored,
+            LiveEntry::new(&stored, Site { segment, offset: at.offset }, at.header.seq),
+        )
     }
 
     /// Emits the next entry, after the missing ones before it.
@@ -248,16 +251,16 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
         self.emit_missing()?;
         self.next += 1;
         self.emitted = self.next;
-        self.decode(stored, live).map_break(|()| None)
+        self.decode(stored, live).continue_ok().map_err(|()| None)
     }
 
     fn emit_missing(&mut self) -> Flow {
         if self.emitted == self.next {
-            return Flow::Continue(());
+            return Ok(());
         }
         let first = std::mem::replace(&mut self.emitted, self.next);
-        (self.each)(LiveItem::Missing((first, self.next - 1), self.cause.take()))
-            .map_break(|()| None)
+        let missing = LiveItem::Missing((first, self.next - 1), self.cause.take());
+        (self.each)(missing).continue_ok().map_err(|()| None)
     }
 
     /// Emits `live`, after replacing its stored payload with the plaintext.
@@ -275,8 +278,4 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
             None => LiveEntry { plaintext: Plaintext { len: None, crc: Some(crc) }, ..live },
         }))
     }
-}
-
-fn or_stop<T>(result: Result<T>) -> Flow<T> {
-    result.map_or_else(|e| Flow::Break(Some(e)), Flow::Continue)
 }
