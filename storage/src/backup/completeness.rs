@@ -8,7 +8,7 @@
 //! them off the old file, so the number counts only if the scan cannot have missed such batches.
 //! Neither check depends on the pin.
 
-use super::copy::{FileLocation, changed, open, read, read_prefix};
+use super::copy::FileLocation;
 use crate::{
     batch::{BATCH_HEADER_LEN, BatchHeader, PAGE, marker_offset},
     directory::Inventory,
@@ -22,7 +22,7 @@ use crate::{
 /// Checks that the scan which produced `source` has seen the end of the log.
 ///
 /// # Errors
-/// `Io`, which is [`changed`] if the scan has to be repeated.
+/// `Io`, which is [`FileLocation::changed`] if the scan has to be repeated.
 pub(super) fn check_scan(from: &dyn Fs, source: &VerifyReport) -> Result<()> {
     let Some(newest) = source.segments.last().filter(|it| it.role == Role::Active) else {
         return Ok(());
@@ -33,10 +33,10 @@ pub(super) fn check_scan(from: &dyn Fs, source: &VerifyReport) -> Result<()> {
     let at = FileLocation::new(from, Dir::Root, &name);
     // An open may have replaced the real newest segment while the directory was first listed.
     if next - newest.id > 1 {
-        return Err(changed(at, "its successor was deleted"));
+        return Err(at.changed("its successor was deleted"));
     }
     if may_continue_past_file(at, newest.end)? && may_be_shortened(at, newest.id, next)? {
-        return Err(changed(at, "it was sealed and shortened"));
+        return Err(at.changed("it was sealed and shortened"));
     }
     Ok(())
 }
@@ -46,23 +46,23 @@ pub(super) fn check_scan(from: &dyn Fs, source: &VerifyReport) -> Result<()> {
 fn may_be_shortened(at: FileLocation<'_>, id: SegmentId, successor: SegmentId) -> Result<bool> {
     let name = segment_name(successor);
     let successor = FileLocation { name: &name, ..at };
-    let header = read_header(successor, &*open(successor)?.0)?;
+    let header = read_header(successor, &*successor.open()?.0)?;
     let sealed = header.and_then(|header| header.predecessor).filter(|sealed| sealed.id == id);
-    let (_, len) = open(at)?;
+    let (_, len) = at.open()?;
     Ok(sealed.is_none_or(|sealed| len >= sealed.sealed_len.saturating_add(PAGE)))
 }
 
 fn read_header(at: FileLocation<'_>, file: &dyn File) -> Result<Option<SegmentHeader>> {
-    Ok(SegmentHeader::decode(&read_prefix(file, at)?).ok())
+    Ok(SegmentHeader::decode(&at.read_prefix(file)?).ok())
 }
 
 /// Returns whether a batch or a marker at the end of valid data would not fit in the file.
 fn may_continue_past_file(at: FileLocation<'_>, valid_end: u64) -> Result<bool> {
-    let (file, len) = open(at)?;
+    let (file, len) = at.open()?;
     let Some(segment) = read_header(at, &*file)? else { return Ok(true) };
     for offset in [valid_end, marker_offset(valid_end)] {
         let mut bytes = [0; BATCH_HEADER_LEN];
-        if read(at, &*file, &mut bytes, offset)? < bytes.len() {
+        if at.read(&*file, &mut bytes, offset)? < bytes.len() {
             return Ok(true);
         }
         let header = BatchHeader::peek(&bytes, segment.salt, offset);

@@ -1,5 +1,6 @@
 //! Atomic file copies for backup and repair: write under a temporary name, sync, then rename. An
-//! existing file is replaced; to avoid that, check [`exists`] and [`have_same_contents`] first.
+//! existing file is replaced; to avoid that, check [`FileLocation::exists`] and
+//! [`have_same_contents`] first.
 //!
 //! INVARIANT: a file gets its final name only after its contents are durable, so the name never
 //! refers to a partial copy. The name itself is durable once the caller syncs the directory.
@@ -11,8 +12,8 @@ use crate::{
     batch::{PAGE, is_zero, marker_offset},
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, read_full, write_full},
+    inspect::hex::read_front,
     layout::unfinished_name,
-    segment::header::BATCHES_OFFSET,
 };
 
 /// The maximum size of the copy buffer.
@@ -30,47 +31,48 @@ impl<'a> FileLocation<'a> {
     pub(crate) const fn new(fs: &'a dyn Fs, dir: Dir, name: &'a str) -> Self {
         Self { fs, dir, name }
     }
-}
 
-/// Returns the full path, for error messages.
-pub(crate) fn path(at: FileLocation<'_>) -> PathBuf {
-    at.fs.file_path(at.dir, at.name)
-}
+    /// Wraps an error of the operation `op` on this file.
+    pub(crate) fn error(self, op: &'static str, source: io::Error) -> Error {
+        Error::io(op, self.path(), source)
+    }
 
-/// Returns the error for a file that the writer has changed under a backup. Its kind is that of a
-/// deleted file, because both make the backup start over.
-pub(super) fn changed(at: FileLocation<'_>, how: &str) -> Error {
-    Error::io("copy", path(at), io::Error::new(io::ErrorKind::NotFound, how))
-}
+    /// Returns the full path, for messages.
+    pub(crate) fn path(self) -> PathBuf {
+        self.fs.file_path(self.dir, self.name)
+    }
 
-/// Opens a file for reading and returns it with its length.
-///
-/// # Errors
-/// `Io`.
-pub(crate) fn open(at: FileLocation<'_>) -> Result<(Arc<dyn File>, u64)> {
-    let FileLocation { fs, dir, name } = at;
-    let file = fs.open(dir, name, Access::Read).map_err(|e| Error::io("open", path(at), e))?;
-    let len = file.len().map_err(|e| Error::io("stat", path(at), e))?;
-    Ok((file, len))
-}
+    /// Returns the error for a file that the writer has changed under a backup. Its kind is that of
+    /// a deleted file, because both make the backup start over.
+    pub(super) fn changed(self, how: &str) -> Error {
+        self.error("copy", io::Error::new(io::ErrorKind::NotFound, how))
+    }
 
-/// Fills `buf` from `file`, which was opened at `at`. The read is short only at the end of the
-/// file.
-pub(super) fn read(
-    at: FileLocation<'_>,
-    file: &dyn File,
-    buf: &mut [u8],
-    offset: u64,
-) -> Result<usize> {
-    read_full(file, buf, offset).map_err(|e| Error::io("read", path(at), e))
-}
+    /// Opens the file for reading, and returns it with its length.
+    pub(super) fn open(self) -> Result<(Arc<dyn File>, u64)> {
+        let file =
+            self.fs.open(self.dir, self.name, Access::Read).map_err(|e| self.error("open", e))?;
+        let len = file.len().map_err(|e| self.error("stat", e))?;
+        Ok((file, len))
+    }
 
-/// Reads the headers of a segment, or as many bytes from the start of another file.
-pub(super) fn read_prefix(file: &dyn File, at: FileLocation<'_>) -> Result<Vec<u8>> {
-    let mut prefix = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192 fits")];
-    let len = read(at, file, &mut prefix, 0)?;
-    prefix.truncate(len);
-    Ok(prefix)
+    /// Returns whether the file exists.
+    pub(crate) fn exists(self) -> Result<bool> {
+        match self.open() {
+            Err(e) if e.is_not_found() => Ok(false),
+            other => other.map(|_| true),
+        }
+    }
+
+    /// Fills `buf` from `file`, which was opened here. The read is short only at the end of the file.
+    pub(super) fn read(self, file: &dyn File, buf: &mut [u8], offset: u64) -> Result<usize> {
+        read_full(file, buf, offset).map_err(|e| self.error("read", e))
+    }
+
+    /// Reads the headers of a segment, or as many bytes from the start of another file.
+    pub(super) fn read_prefix(self, file: &dyn File) -> Result<Vec<u8>> {
+        read_front(file).map_err(|e| self.error("read", e))
+    }
 }
 
 /// Copies a file, skipping all-zero chunks so that the copy stays sparse. If `end` is given, only
@@ -78,13 +80,13 @@ pub(super) fn read_prefix(file: &dyn File, at: FileLocation<'_>) -> Result<Vec<u
 /// segment without room for one looks truncated. The caller must sync the directory.
 ///
 /// # Errors
-/// `Full`; `Io`, which is [`changed`] if the file ends before `end`.
+/// `Full`; `Io`, which is [`FileLocation::changed`] if the file ends before `end`.
 pub(crate) fn copy(
     from: FileLocation<'_>,
     to: FileLocation<'_>,
     end: Option<u64>,
 ) -> Result<CopiedFile> {
-    let (file, len) = open(from)?;
+    let (file, len) = from.open()?;
     let mut crc = crc32fast::Hasher::new();
     let mut offset = 0;
     let mut chunk = buffer_for(len);
@@ -93,7 +95,7 @@ pub(crate) fn copy(
             crc.update(bytes);
             // Write the last chunk even if it is all zeros, to set the file length.
             if last || !is_zero(bytes) {
-                write_full(out, bytes, offset).map_err(|e| Error::io("copy to", path(to), e))?;
+                write_full(out, bytes, offset).map_err(|e| to.error("copy to", e))?;
             }
             offset += bytes.len() as u64;
             Ok(offset)
@@ -102,7 +104,7 @@ pub(crate) fn copy(
         loop {
             let left = end.map_or(u64::MAX, |end| end.saturating_sub(at));
             let want = usize::try_from(left).unwrap_or(usize::MAX).min(chunk.len());
-            let got = read(from, &*file, &mut chunk[..want], at)?;
+            let got = from.read(&*file, &mut chunk[..want], at)?;
             at = put(&chunk[..got], got < want || at + got as u64 >= len)?;
             if got < want || want == 0 {
                 break;
@@ -110,7 +112,7 @@ pub(crate) fn copy(
         }
         if let Some(end) = end {
             if at < end {
-                return Err(changed(from, "it was shortened"));
+                return Err(from.changed("it was shortened"));
             }
             let zeros = usize::try_from(marker_offset(at) + PAGE - at).unwrap_or(0);
             put(&vec![0; zeros], true)?;
@@ -125,14 +127,14 @@ pub(crate) fn copy(
 /// # Errors
 /// `Io`.
 pub(crate) fn checksum(at: FileLocation<'_>) -> Result<CopiedFile> {
-    let (file, len) = open(at)?;
+    let (file, len) = at.open()?;
     // If this fails, so does the same call in the final verification, which reports it.
     file.bypass_cache();
     let mut crc = crc32fast::Hasher::new();
     let mut chunk = buffer_for(len);
     let mut offset = 0;
     loop {
-        let got = read(at, &*file, &mut chunk, offset)?;
+        let got = at.read(&*file, &mut chunk, offset)?;
         crc.update(&chunk[..got]);
         offset += got as u64;
         if got < chunk.len() {
@@ -156,7 +158,7 @@ pub(crate) fn write_atomically(
     fill: &mut dyn FnMut(&dyn File) -> Result<()>,
 ) -> Result<()> {
     let FileLocation { fs, dir, name } = at;
-    let wrap = |e| Error::io("write", path(at), e);
+    let wrap = |e| at.error("write", e);
     let (in_dir, unfinished) = unfinished(dir, name);
     debug_assert_ne!((in_dir, &*unfinished), (dir, name), "a partial copy has its final name");
     // DURABILITY: no directory sync, because nothing depends on the temporary name.
@@ -179,24 +181,13 @@ pub(crate) fn write_atomically(
     written
 }
 
-/// Returns whether the file exists.
-///
-/// # Errors
-/// `Io`.
-pub(crate) fn exists(at: FileLocation<'_>) -> Result<bool> {
-    match open(at) {
-        Err(e) if e.is_not_found() => Ok(false),
-        other => other.map(|_| true),
-    }
-}
-
 /// Returns whether two files have identical contents.
 ///
 /// # Errors
 /// `Io`.
 pub(crate) fn have_same_contents(a: FileLocation<'_>, b: FileLocation<'_>) -> Result<bool> {
-    let (file, len) = open(a)?;
-    let (other, other_len) = open(b)?;
+    let (file, len) = a.open()?;
+    let (other, other_len) = b.open()?;
     if len != other_len {
         return Ok(false);
     }
@@ -204,8 +195,8 @@ pub(crate) fn have_same_contents(a: FileLocation<'_>, b: FileLocation<'_>) -> Re
     let mut right = vec![0; CHUNK];
     let mut offset = 0;
     while offset < len {
-        let got = read(a, &*file, &mut left, offset)?;
-        let there = read(b, &*other, &mut right, offset)?;
+        let got = a.read(&*file, &mut left, offset)?;
+        let there = b.read(&*other, &mut right, offset)?;
         if got == 0 || left[..got] != right[..there] {
             return Ok(false);
         }

@@ -69,6 +69,11 @@ impl CopiedFile {
     pub fn new(dir: Dir, name: impl Into<String>, len: u64, crc: u32) -> Self {
         Self { dir, name: name.into(), len, crc }
     }
+
+    /// Returns the location of this file, or of its original, in `fs`.
+    pub(crate) fn at<'a>(&'a self, fs: &'a dyn Fs) -> FileLocation<'a> {
+        FileLocation::new(fs, self.dir, &self.name)
+    }
 }
 
 /// The result of a backup or restore.
@@ -321,8 +326,8 @@ fn explain_deletion(symptom: &dyn std::fmt::Display, pin_error: Option<io::Error
 fn discard(to: &dyn Fs, files: &[CopiedFile]) -> Result<()> {
     let (newest, rest) = files.split_at(files.len().min(1));
     for part in [rest, newest] {
-        for CopiedFile { dir, name, .. } in part {
-            to.unlink(*dir, name).map_err(|e| Error::io("unlink", to.file_path(*dir, name), e))?;
+        for file in part {
+            to.unlink(file.dir, &file.name).map_err(|e| file.at(to).error("unlink", e))?;
         }
         // DURABILITY: delete the newest segment last, or the rest could pass for a shorter log.
         sync_all_names(to)?;
@@ -347,30 +352,15 @@ fn check_target_is_empty(to: &dyn Fs) -> Result<()> {
         }
     }
     names.retain(|name| Dir::ALL.iter().all(|dir| dir.name() != name));
-    match names.into_iter().next() {
-        Some(found) => Err(Error::Exists { path: to.root().to_path_buf(), found }),
-        None => Ok(()),
-    }
-}
-
-/// A file of the log that has to be copied.
-pub(crate) struct LogFile {
-    pub(crate) dir: Dir,
-    pub(crate) name: String,
-    pub(crate) len: u64,
-}
-
-impl LogFile {
-    /// Returns the location of this file, or of its copy, in `fs`.
-    pub(crate) fn at<'a>(&'a self, fs: &'a dyn Fs) -> FileLocation<'a> {
-        FileLocation::new(fs, self.dir, &self.name)
-    }
+    let Some(found) = names.into_iter().next() else { return Ok(()) };
+    Err(Error::Exists { path: to.root().to_path_buf(), found })
 }
 
 /// Returns the files of a log in the order required for a safe copy, in two phases: first the
 /// snapshots and the newest segment, then the older segments (newest first) and the other files.
-pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<LogFile>; 2] {
-    let file = |dir, name, len| LogFile { dir, name, len };
+/// It reads none of them, so their checksums are 0.
+pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<CopiedFile>; 2] {
+    let file = |dir, name, len| CopiedFile { dir, name, len, crc: 0 };
     let snapshots = found.snapshot_files();
     let snapshots = snapshots.map(|(name, len)| file(Dir::Snapshots, name.file_name(), len));
     let segments = found.segments.iter().rev();
@@ -387,8 +377,8 @@ pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<LogFile>; 2] {
 /// Any error from `put`; `Io` if a sync fails.
 pub(crate) fn copy_in_order<E: From<Error>>(
     to: &dyn Fs,
-    [first, rest]: [Vec<LogFile>; 2],
-    mut put: impl FnMut(Vec<LogFile>) -> Result<(), E>,
+    [first, rest]: [Vec<CopiedFile>; 2],
+    mut put: impl FnMut(Vec<CopiedFile>) -> Result<(), E>,
 ) -> Result<(), E> {
     put(first)?;
     sync_newest_name(to)?;

@@ -15,7 +15,7 @@ use std::{
 use super::{
     BaseBackup, CopiedFile,
     completeness::check_scan,
-    copy::{FileLocation, changed, checksum, copy, open, path, read_prefix},
+    copy::{FileLocation, checksum, copy},
     sync_all_names, sync_newest_name,
 };
 use crate::{
@@ -100,10 +100,7 @@ impl BackupAttempt<'_> {
         if !log.window.is_some_and(|(_, next)| is_past_log(name.index, next, log.mark)) {
             return Ok(false);
         }
-        match open(FileLocation::new(self.from, Dir::Quarantine, file)) {
-            Err(error) if error.is_not_found() => Ok(false),
-            other => other.map(|_| true),
-        }
+        FileLocation::new(self.from, Dir::Quarantine, file).exists()
     }
 
     /// Copies the snapshots of the groups that exist in the copy of the newest segment.
@@ -137,8 +134,8 @@ impl BackupAttempt<'_> {
         );
         let name = segment_name(segment.id);
         let at = FileLocation::new(self.from, Dir::Root, name.as_str());
-        let (file, _) = open(at)?;
-        let headers = read_prefix(&*file, at)?;
+        let (file, _) = at.open()?;
+        let headers = at.read_prefix(&*file)?;
         let assessed = file.lost_ranges();
         // A segment without a valid header is copied whole.
         let is_recycled = SegmentHeader::decode(&headers).is_ok_and(|header| header.recycled);
@@ -162,8 +159,8 @@ impl BackupAttempt<'_> {
         }
         // Detect whether the writer recycled the file during the copy. Recycling overwrites the
         // headers before any other byte, so comparing them is enough.
-        if read_prefix(&*file, at)? != headers {
-            return Err(changed(at, "it was recycled"));
+        if at.read_prefix(&*file)? != headers {
+            return Err(at.changed("it was recycled"));
         }
         Ok(())
     }
@@ -213,13 +210,8 @@ fn check_garbage(
     let is_new = |range: &&Range<u64>| !assessed.contains(range);
     let new = lost.iter().find(is_new).map(|range| Evidence::Unreadable(range.start));
     let mut evidence = source.findings.iter().filter_map(|finding| finding.evidence).chain(new);
-    match evidence.find(|it| it.unreadable().is_some()) {
-        Some(why) => {
-            let why = std::io::Error::other(format!("{why}; repair the log first"));
-            Err(Error::io("copy", path(at), why))
-        }
-        None => Ok(()),
-    }
+    let Some(why) = evidence.find(|it| it.unreadable().is_some()) else { return Ok(()) };
+    Err(at.error("copy", std::io::Error::other(format!("{why}; repair the log first"))))
 }
 
 /// Returns whether `source` has lost batches of the segment `first` or of a newer one.
@@ -244,7 +236,7 @@ pub(super) fn copy_checked(
     let copied = copy(from, to, end)?;
     if checksum(to)? != copied {
         let why = "the file differs from what was just written to it; check the target disk";
-        return Err(Error::io("read back", path(to), std::io::Error::other(why)));
+        return Err(to.error("read back", std::io::Error::other(why)));
     }
     Ok(copied)
 }
@@ -274,16 +266,13 @@ impl<'a> LinkableFiles<'a> {
         // After any error here, the caller copies the file instead.
         let old = FileLocation::new(self.earlier.fs, dir, name);
         // Segments and snapshots start with a random salt, which identifies the file.
-        let prefix = |at| read_prefix(&*open(at).ok()?.0, at).ok();
+        let prefix = |at: FileLocation<'_>| at.read_prefix(&*at.open().ok()?.0).ok();
         if prefix(old)? != prefix(source)? {
             return None;
         }
         if checksum(old).ok().as_ref() != Some(recorded) {
-            let file = path(old);
-            tracing::warn!(
-                file = %file.display(),
-                "earlier backup is corrupt; copying the file again"
-            );
+            let file = old.path().display().to_string();
+            tracing::warn!(%file, "earlier backup is corrupt; copying the file again");
             return None;
         }
         (self.earlier.link)(dir, name).ok().map(|()| recorded.clone())

@@ -249,7 +249,10 @@ fn read_le(bytes: &[u8]) -> u64 {
 
 /// Reads the pages with the two copies of a segment's header, as far as the file has them.
 pub(crate) fn read_front(file: &dyn File) -> std::io::Result<Vec<u8>> {
-    read(file, 0, usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize"))
+    let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize")];
+    let len = read_full(file, &mut front, 0)?;
+    front.truncate(len);
+    Ok(front)
 }
 
 /// Returns the second page of `front`.

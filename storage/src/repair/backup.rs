@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, io};
 
 use crate::{
     backup::{
-        copy::{FileLocation, copy, exists, have_same_contents, path, write_atomically},
+        copy::{FileLocation, copy, have_same_contents, write_atomically},
         copy_in_order, files_in_copy_order, mark_as_copy,
     },
     directory::Inventory,
@@ -79,10 +79,10 @@ pub(crate) fn backup(
     // that has the same name but other contents.
     for part in &mut parts {
         for file in std::mem::take(part) {
-            if !exists(file.at(to))? {
+            if !file.at(to).exists()? {
                 part.push(file);
             } else if !have_same_contents(file.at(from), file.at(to))? {
-                let place = path(file.at(to)).display().to_string();
+                let place = file.at(to).path().display().to_string();
                 return Err(Refusal::PlaceTaken(place).into());
             }
         }
@@ -106,10 +106,10 @@ pub(crate) fn backup(
 pub(crate) fn quarantine_with_note(fs: &dyn Fs, dir: Dir, name: &str, note: &str) -> Result<()> {
     let note_file = format!("{}.note", quarantine_file(fs, dir, name)?);
     let note_file = FileLocation::new(fs, Dir::Quarantine, note_file.as_str());
-    if exists(note_file)? {
+    if note_file.exists()? {
         return Ok(());
     }
     write_atomically(note_file, &mut |out| {
-        write_full(out, note.as_bytes(), 0).map_err(|e| Error::io("write", path(note_file), e))
+        write_full(out, note.as_bytes(), 0).map_err(|e| note_file.error("write", e))
     })
 }
