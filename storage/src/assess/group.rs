@@ -130,8 +130,9 @@ impl HiddenHardState {
 
 impl AssessedLog {
     /// Returns a log about which nothing is known yet.
-    pub(super) fn unknown(number: GroupNumber) -> Self {
-        Self { number, ledger: Ledger::unknown(), initial: LogState::new(1), ..Self::default() }
+    pub(super) fn unknown(number: GroupNumber) -> Box<Self> {
+        let initial = LogState::new(1);
+        Box::new(Self { number, ledger: Ledger::unknown(), initial, ..Self::default() })
     }
 
     /// Returns whether a record gives the first index, which is otherwise only inferred.

@@ -167,7 +167,9 @@ pub(super) fn read(
     })?;
     reader.flush();
     let mut scan = SegmentScan { ending, latest, ..reader.scan };
-    scan.groups.retain(|number, contents| *number == 0 || contents.is_changed);
+    // Unlike `retain`, this builds a tree with full nodes. The assessment keeps one per segment.
+    scan.groups =
+        scan.groups.into_iter().filter(|(number, it)| *number == 0 || it.is_changed).collect();
     scan.bad_slots.excuse_replaced(&mut scan.defects, false);
     scan.attribute_gaps(&file.header, None);
     Ok(scan)
@@ -225,12 +227,14 @@ impl Reader<'_, '_> {
         }
     }
 
-    fn on_state(&mut self, rows: Vec<StateRow<LogState>>) {
+    fn on_state(&mut self, mut rows: Vec<StateRow<LogState>>) {
         for StateRow { number, state, corruption, .. } in &rows {
             self.scan.groups.insert(*number, GroupContents::starting_with(state.first, state.next));
             self.scan.recorded_corrupt.extend(corruption.map(|cause| (*number, cause)));
             self.scan.bad_slots.observe_row(*number, state);
         }
+        // The record may wait for the replay.
+        rows.shrink_to_fit();
         self.emit(Record::State(rows));
     }
 

@@ -178,7 +178,7 @@ impl<'a> SegmentReplay<'a> {
         let is_summary = self.request.is_summary;
         let id = self.header.id;
         let last_gap = self.last_gap;
-        self.store.logs.values_mut().for_each(AssessedLog::skip_batches);
+        self.store.logs.values_mut().for_each(|log| log.skip_batches());
         for listing in &index.groups {
             let log = self.log(listing.number);
             log.skip_batches();

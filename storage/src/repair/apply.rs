@@ -119,8 +119,9 @@ impl RepairRequest<'_> {
         let mut plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
         let lock = execute(&device, &self.repair_options, &plan, how)?;
-        let opened = plan.work.as_deref().map(|work| open_once(fs, work, options, lock));
-        let opened = opened.transpose()?;
+        // The open needs no assessment of the replica, and the verification needs none at all.
+        let work = plan.work.take().map(|work| RepairWork { replica: None, ..*work });
+        let opened = work.map(|work| open_once(fs, &work, options, lock)).transpose()?;
         // No later open repeats this report.
         plan.vows_doubtful |= opened.as_ref().is_some_and(RecoveryReport::vote_maybe_lost);
         let report =

@@ -472,6 +472,8 @@ pub struct Plan {
     /// The entries of [`Plan::trimmed`] are already lost, and no snapshot covers them.
     pub(crate) is_start_lost: bool,
     pub(crate) is_data_gone: bool,
+    /// The new segment was planned with a replica.
+    pub(crate) has_replica: bool,
     pub(crate) work: Option<Box<plan::RepairWork>>,
 }
 

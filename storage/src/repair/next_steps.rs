@@ -20,7 +20,7 @@ impl Plan {
         if !loses_entries && self.hopeless.is_none() && !self.vows_doubtful {
             return ways;
         }
-        if self.work.as_ref().is_some_and(|work| work.replica.is_some()) && self.loss.is_some() {
+        if self.has_replica && self.loss.is_some() {
             ways.push(
                 "try another replica: this one has trimmed or never received the lost entries, or \
                  its copies cannot be shown to match",

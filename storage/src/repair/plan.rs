@@ -260,6 +260,7 @@ impl Planner<'_> {
         }
         let write = self.plan_segment(plan, logs);
         self.plan_steps(plan, &write);
+        plan.has_replica = replica.is_some();
         Ok(Some(RepairWork { replica, write: Some(write), ..RepairWork::default() }))
     }
 
@@ -494,6 +495,7 @@ impl Plan {
             is_trim_uncovered: false,
             is_start_lost: false,
             is_data_gone: false,
+            has_replica: false,
             work: None,
         })
     }

@@ -35,7 +35,7 @@ pub(super) fn reassess(fs: &dyn Fs, names: &Inventory, store: &mut Assessment) -
                 && earlier.ledger.state.hard_state.same_promise(&hard_state)
             {
                 earlier.preserved = Some(Arc::clone(&preserved));
-                adopt(log, earlier);
+                adopt(log, *earlier);
             }
         }
     }
