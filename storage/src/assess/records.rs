@@ -168,8 +168,8 @@ pub(super) fn read(
     reader.flush();
     let mut scan = SegmentScan { ending, latest, ..reader.scan };
     // Unlike `retain`, this builds a tree with full nodes. The assessment keeps one per segment.
-    scan.groups =
-        scan.groups.into_iter().filter(|(number, it)| *number == 0 || it.is_changed).collect();
+    let kept = scan.groups.into_iter().filter(|(number, it)| *number == 0 || it.is_changed);
+    scan.groups = BTreeMap::from_iter(kept);
     scan.bad_slots.excuse_replaced(&mut scan.defects, false);
     scan.attribute_gaps(&file.header, None);
     Ok(scan)

@@ -16,6 +16,7 @@
 //! that the request is willing to cut. The caller must accept the entries that those lose.
 
 mod diagnosis;
+mod estimate;
 mod groups;
 mod log;
 mod older_base;
@@ -28,7 +29,7 @@ use std::{
 
 use bytes::Bytes;
 
-use self::{diagnosis::Diagnosis, log::LogPlanner};
+use self::{diagnosis::Diagnosis, estimate::estimate_lens, log::LogPlanner};
 pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
     assess::{Assessment, entries::Fingerprints},
@@ -244,8 +245,8 @@ impl Planner<'_> {
             plan.after = Some((rebuilt.state.first, rebuilt.state.next));
             plan.maybe_lost = rebuilt.state.maybe_lost;
             plan.data_loss = rebuilt.state.data_loss();
-            plan.bytes = LogPlanner::estimate_lens(&[(&planner, &rebuilt)])?[0];
             plan.record_group(log.key, Ok(&rebuilt));
+            plan.bytes = estimate_lens(store, &[((self.selected, theirs), &rebuilt)])?[0];
             logs.push(rebuilt);
         }
         if restores_others {

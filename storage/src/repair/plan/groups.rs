@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{LogPlan, Planner, log::LogPlanner};
+use super::{LogPlan, Planner, estimate::estimate_lens, log::LogPlanner};
 use crate::{
     assess::Assessment,
     batch::groups::GroupNumber,
@@ -64,18 +64,17 @@ impl Planner<'_> {
         plan: &mut Plan,
         pairs: &[Pair<'_>],
     ) -> Result<Vec<LogPlan>, RepairError> {
-        let fingerprints = fingerprints::read_ahead(pairs)?;
         let mut planned = Vec::new();
-        for (&pair, fingerprints) in pairs.iter().zip(&fingerprints) {
-            let planner = self.log_planner(pair, fingerprints);
+        for (&pair, fingerprints) in pairs.iter().zip(fingerprints::read_ahead(pairs)?) {
+            let planner = self.log_planner(pair, &fingerprints);
             match plan_group(&planner)? {
                 Ok(cut) if !self.may_rebuild(cut.number, cut.loss.is_some()) => {}
-                Ok(rebuilt) => planned.push((planner, rebuilt)),
+                Ok(rebuilt) => planned.push((pair, rebuilt)),
                 Err(obstacle) => plan.record_group(planner.ours.log.key, Err(obstacle)),
             }
         }
-        let logs: Vec<_> = planned.iter().map(|(planner, rebuilt)| (planner, rebuilt)).collect();
-        let lens = LogPlanner::estimate_lens(&logs)?;
+        let logs: Vec<_> = planned.iter().map(|(pair, rebuilt)| (*pair, rebuilt)).collect();
+        let lens = estimate_lens(self.selected.store, &logs)?;
         let mut restored = Vec::new();
         for ((_, rebuilt), len) in planned.into_iter().zip(lens) {
             if plan.bytes + self.selected.store.newest().end + len > SEGMENT_MAX {

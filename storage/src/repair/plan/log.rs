@@ -2,7 +2,6 @@
 //! snapshot. The rules are the same for a single log and for each group of a multi-group store.
 
 mod companion;
-mod estimate;
 mod fallback;
 mod rewind;
 mod snapshot;
