@@ -3,11 +3,13 @@
 //! The header of such a batch is far longer than the entry. The index therefore keeps what the header
 //! says about the entry, and a read needs only the payload.
 
-use std::{num::NonZeroU32, ops::Range};
+use std::{borrow::Cow, num::NonZeroU32, ops::Range};
+
+use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, BLOCK_LEN,
-    packed::{BLOCK_ROW_LEN, Blocks, Extent, PACKED_PREFIX_LEN},
+    BATCH_HEADER_LEN, BLOCK_LEN, BatchHeader, LONE_BLOCK_LEN_MAX, crc,
+    packed::{BLOCK_ROW_LEN, Blocks, Extent, LastBlock, PACKED_PREFIX_LEN},
 };
 
 /// The widths of the fields of [`LoneEntry::position`]. Beside a longer payload, the header costs
@@ -35,6 +37,47 @@ impl LoneEntry {
             return Some(lone);
         }
         Some(Self { crc: lone.crc_at(&blocks.locate(plain)), ..lone })
+    }
+
+    /// Returns the payload and its CRC, unless it is damaged. `get` returns a range of the batch, which
+    /// is at `offset` of a segment with `salt`. The caller checks the digest.
+    ///
+    /// A lost write leaves an older batch in a recycled file. Only the magic reveals that, because
+    /// records that contain their own CRC can all have the same one.
+    pub(crate) fn read<'a>(
+        self,
+        (salt, offset): (u64, u64),
+        is_recycled: bool,
+        mut get: impl FnMut(Range<usize>) -> Option<Cow<'a, [u8]>>,
+    ) -> Option<(Bytes, u32)> {
+        let plain = self.plain();
+        if plain.is_empty() {
+            return Some((Bytes::new(), crc::hash(&[])));
+        }
+        let mut get = |range: Range<usize>| {
+            let len = Some(range.len()).filter(|&len| len <= LONE_BLOCK_LEN_MAX)?;
+            get(range).filter(|bytes| bytes.len() == len)
+        };
+        let mut prefix =
+            |len| get(0..len).filter(|it| BatchHeader::peek(it, salt, offset).is_some());
+        let mut extent = Extent { stored: plain.clone(), in_block: None };
+        if self.has_blocks() {
+            let block = Blocks::of_prefix(&prefix(self.prefix_len())?)?.containing(plain.start)?;
+            extent = block.locate(plain);
+            (extent.in_block.is_none() || block.plain.len() <= LONE_BLOCK_LEN_MAX).then_some(())?;
+        } else if is_recycled {
+            prefix(BATCH_HEADER_LEN)?;
+        }
+        let (stored, payload_crc) = (get(extent.stored.clone())?, self.crc_at(&extent));
+        let payload = match extent.in_block {
+            None => stored.into_owned().into(),
+            Some(in_block) => {
+                let mut block = LastBlock::default();
+                block.load(offset, &stored, in_block);
+                block.take(in_block)?
+            }
+        };
+        (crc::hash(&payload) == payload_crc).then_some((payload, payload_crc))
     }
 
     /// Returns the CRC of the payload, if `extent` is where it was stored.

@@ -18,11 +18,8 @@ use std::{fmt, ops::Range};
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
-use super::{
-    BATCH_HEADER_LEN, BLOCK_LEN, LONE_BLOCK_LEN_MAX, SECTION_HEADER_LEN, crc, header_field, kind,
-    section_field,
-};
-use crate::envelope::{decompress_block, decompress_exact, is_plausible_block};
+use super::{BATCH_HEADER_LEN, SECTION_HEADER_LEN, crc, header_field, kind, section_field};
+use crate::envelope::{decompress_block, is_plausible_block};
 
 /// The length of a Packed section up to its block table.
 pub(crate) const PACKED_PREFIX_LEN: usize = SECTION_HEADER_LEN + 8;
@@ -242,30 +239,6 @@ impl InBlock {
     /// Like [`Blocks::share`], for this payload and a block of `stored_len` bytes.
     pub(crate) fn share_of(self, stored_len: u64) -> u64 {
         (u64::from(self.len) * stored_len).div_ceil(self.plain_len.into())
-    }
-
-    /// Returns the payload from its `stored` block, if both match their CRCs and the block is no longer
-    /// than [`LONE_BLOCK_LEN_MAX`].
-    ///
-    /// Also returns up to `more` of the following bytes, which the caller must verify.
-    pub(crate) fn extract(
-        self,
-        stored: &[u8],
-        payload_crc: u32,
-        more: usize,
-    ) -> Option<(Bytes, Box<[u8]>)> {
-        if crc::hash(stored) != self.crc {
-            return None;
-        }
-        let len = Some(self.plain_len as usize).filter(|len| *len <= LONE_BLOCK_LEN_MAX)?;
-        let plain =
-            if len <= BLOCK_LEN { &mut [0; BLOCK_LEN][..len] } else { &mut vec![0; len][..] };
-        let range = self.from as usize..self.from.checked_add(self.len)? as usize;
-        let end = range.end.saturating_add(more).min(plain.len());
-        decompress_exact(stored, plain).ok()?;
-        let payload = plain.get(range.clone())?;
-        (crc::hash(payload) == payload_crc)
-            .then(|| (Bytes::copy_from_slice(payload), plain[range.end..end].into()))
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn excess_len_max(
     logs: &[Arc<PublishedLog>],
     first_of: impl Fn(&PublishedLog) -> Index,
 ) -> Result<u64> {
-    let mut scan = RunScan::Start;
+    let mut scan = RunScan::default();
     let mut len_max = 0_u64;
     let mut shares = 0;
     let mut scanned_end = 0;

@@ -4,12 +4,12 @@
 //! can be refilled. The cached page may be the last good copy, so a rewrite still uses it.
 
 use super::{
-    PROBE_LEN, check_in_range,
-    fetch::ReadLens,
+    check_in_range,
     lookup::{PayloadRef, Region},
     published::PublishedLog,
 };
 use crate::{
+    batch::packed::LastBlock,
     batch::stored::StoredEntry,
     entry::Index,
     error::{Error, Result, unless_lost},
@@ -41,17 +41,16 @@ impl PublishedLog {
             if let Some((segment, offset)) = version.index.refill_location(index) {
                 let Some(segment) = segment.reopen_cached(fs)? else { return Ok(None) };
                 let payload = self.find_refill(&segment, offset, index)?;
-                return self.read_from_batch(&segment, payload, last);
+                return self.read_from_batch(&segment, &payload, last);
             }
             let location =
                 check_in_range(version, index).and_then(|()| self.locate(version, index));
             // This does not depend on the page cache, so an ordinary read has the same error.
             let Ok(location) = location else { return Ok(None) };
             let Some(segment) = location.segment.reopen_cached(fs)? else { return Ok(None) };
-            let location = RowLocation { segment: &segment, ..location };
-            let lens = ReadLens { first: PROBE_LEN, later: PROBE_LEN };
-            let payload = self.on_disk(&location, lens, index, |_, run| run.payload(index))?;
-            self.read_from_batch(&segment, payload, last)
+            let payload =
+                self.find_in_row(&RowLocation { segment: &segment, ..location }, index)?;
+            self.read_from_batch(&segment, &payload, last)
         };
         unless_lost(read()).map(Option::flatten)
     }
@@ -59,7 +58,7 @@ impl PublishedLog {
     fn read_from_batch(
         &self,
         segment: &Segment,
-        payload: PayloadRef,
+        payload: &PayloadRef,
         LastBatch(last): &mut LastBatch,
     ) -> Result<Option<StoredEntry>> {
         let offset = payload.batch;
@@ -72,8 +71,9 @@ impl PublishedLog {
             let bytes = batch.map(|it| it.bytes).unwrap_or_default();
             *last = Some((segment.id(), self.region(segment, bytes.into(), offset)));
         }
-        let payload = last.as_ref().map(|(_, region)| payload.in_region(region));
-        let payload = payload.filter(|it| it.bytes.is_some());
-        payload.map(|it| self.read_payload(segment, it)).transpose()
+        let bytes = last.as_ref().and_then(|(_, region)| payload.bytes_in(region, false));
+        let read =
+            |bytes| self.read_payload(segment, payload, Some(bytes), &mut LastBlock::default());
+        bytes.map(read).transpose()
     }
 }

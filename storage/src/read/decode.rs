@@ -14,19 +14,36 @@ use crate::{
     read::published::PublishedLog,
 };
 
+/// Created for the first envelope. It keeps the key that the entries of a batch share.
+pub(super) type LazyDecoder = Option<Box<Decoder>>;
+
 impl PublishedLog {
     /// Decodes an entry that was read from `version`.
+    #[inline]
     pub(super) fn decode(
         &self,
         version: &Version,
         stored: StoredEntry,
-        decoder: &mut Decoder,
+        decoder: &mut LazyDecoder,
     ) -> Result<Entry> {
-        let StoredEntry { entry: Entry { id, payload }, checksum } = stored;
-        match decoder.entry(self.log_id, id, &payload, Some(checksum)) {
-            Ok(payload) => Ok(Entry { id, payload }),
-            Err(_) => Err(self.record_fault(version, id.index, self.invalid_envelope(version, id))),
+        let id = stored.entry.id;
+        let fault = || self.record_fault(version, id.index, self.invalid_envelope(version, id));
+        self.try_decode(stored, decoder).ok_or_else(fault)
+    }
+
+    /// Like [`Self::decode`], but records no fault.
+    #[inline]
+    pub(super) fn try_decode(
+        &self,
+        stored: StoredEntry,
+        decoder: &mut LazyDecoder,
+    ) -> Option<Entry> {
+        let StoredEntry { entry: Entry { id, mut payload }, checksum } = stored;
+        if self.mode != Mode::Plain {
+            let decoder = decoder.get_or_insert_with(|| Box::new(self.shared.codec.decoder()));
+            payload = decoder.entry(self.log_id, id, &payload, Some(checksum)).ok()?;
         }
+        Some(Entry { id, payload })
     }
 
     /// Returns the value of the slot `key`, or `None` if its envelope is invalid. An open refuses
@@ -40,15 +57,12 @@ impl PublishedLog {
 
     /// Describes an invalid envelope, with the offset of the batch at which its index row starts.
     fn invalid_envelope(&self, version: &Version, EntryId { index, .. }: EntryId) -> Error {
-        let row = || self.locate(version, index).map(|found| (found.segment, found.row.offset));
-        match version.index.refill_location(index).map_or_else(row, Ok) {
-            Ok((segment, offset)) => Error::corrupt(
-                &segment.path,
-                offset.into(),
-                Reason::Envelope,
-                Evidence::ValidChecksum,
-            )
-            .with_entries(Some((index, index))),
+        match self.start_of_search(version, index) {
+            Ok((segment, offset)) => {
+                let (reason, evidence) = (Reason::Envelope, Evidence::ValidChecksum);
+                Error::corrupt(&segment.path, offset.into(), reason, evidence)
+                    .with_entries(Some((index, index)))
+            }
             Err(e) => e,
         }
     }

@@ -21,7 +21,7 @@ pub(crate) mod segments;
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard, OnceLock, PoisonError,
+        Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -31,6 +31,7 @@ use crate::{
     entry::{EntryId, FaultyEntry, Index},
     envelope::PlainChecksum,
     error::Error,
+    fs::lock_unpoisoned,
     fs::reread::{self, FAILURES_MAX},
     layout::SegmentId,
 };
@@ -100,11 +101,9 @@ impl ReadFailures {
 /// The known corruption in one log.
 #[derive(Debug, Default)]
 pub(crate) struct FaultyEntries {
-    /// Whether anything was ever recorded. Lets the common case skip the lock.
-    any: AtomicBool,
     /// Set during a search for corruption, which logs the faulty entries that it found at the end.
     is_deferred: AtomicBool,
-    /// Allocated on first use, because most groups never need it.
+    /// Allocated on first use, because most groups never need it. Their reads then take no lock.
     state: OnceLock<Box<Mutex<FaultyState>>>,
 }
 
@@ -132,21 +131,22 @@ struct PendingWarning {
 
 impl FaultyEntries {
     fn state(&self) -> MutexGuard<'_, FaultyState> {
-        self.state.get_or_init(Box::default).lock().unwrap_or_else(PoisonError::into_inner)
+        lock_unpoisoned(self.state.get_or_init(Box::default))
     }
 
+    #[inline]
     fn state_if_used(&self) -> Option<MutexGuard<'_, FaultyState>> {
         self.state.get().map(|_| self.state())
     }
 
     #[inline]
     fn is_empty(&self) -> bool {
-        !self.any.load(Ordering::Acquire)
+        self.state.get().is_none()
     }
 
     /// Takes the segments that should be scrubbed ahead of schedule.
     pub(crate) fn take_suspects(&self) -> Vec<SegmentId> {
-        if self.is_empty() { Vec::new() } else { std::mem::take(&mut self.state().suspects) }
+        self.state_if_used().map_or_default(|mut state| std::mem::take(&mut state.suspects))
     }
 
     /// Whether a read has failed, and has neither succeeded since nor made its entry faulty.
@@ -176,7 +176,7 @@ impl FaultyEntries {
         {
             state.suspects.push(segment);
         }
-        self.any.store(true, Ordering::Release);
+
         is_new
     }
 
@@ -250,7 +250,6 @@ impl FaultyEntries {
 
     /// Counts an I/O error at `now`. Returns true once the entry must be treated as faulty.
     fn record_failure(&self, index: Index, now: Instant) -> bool {
-        self.any.store(true, Ordering::Release);
         let mut state = self.state();
         let failures = state.failures.entry(index).or_insert(ReadFailures { count: 0, last: None });
         if failures.is_due(now) {
@@ -261,10 +260,7 @@ impl FaultyEntries {
 
     /// Returns the entries whose last failed read was at least `RETRY_INTERVAL` ago.
     fn due_for_retry(&self, now: Instant) -> Vec<Index> {
-        if self.is_empty() {
-            return Vec::new();
-        }
-        let state = self.state();
+        let Some(state) = self.state_if_used() else { return Vec::new() };
         state.failures.iter().filter(|(_, f)| f.is_due(now)).map(|(&index, _)| index).collect()
     }
 

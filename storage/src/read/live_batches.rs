@@ -70,7 +70,6 @@ impl WindowScan {
         let memory_max = WINDOW_MEMORY.max(scanned_len(segment) / 4);
         let mut found = Window { max, memory_max, ..Window::default() };
         while !found.is_full() && keep_going() {
-            let before = self.scan.without_buffer();
             let start = std::mem::take(&mut self.within);
             let mut rest = Ok(None);
             let end = self.scan.next_batch(segment, |runs, payloads| {
@@ -78,7 +77,7 @@ impl WindowScan {
             })?;
             found.end_batch();
             if let Some(within) = rest? {
-                self.scan.rewind(before);
+                self.scan.step_back();
                 self.within = within;
             } else if end.is_none() {
                 break;
@@ -146,9 +145,11 @@ impl Window {
         start: (usize, Index),
         payloads: &mut Payloads<'_>,
     ) -> Result<Option<(usize, Index)>> {
-        for (position, run) in runs.iter().enumerate().skip(start.0) {
+        for (position, section) in runs.iter().enumerate().skip(start.0) {
             let from = if position == start.0 { start.1 } else { 0 };
-            if let Some(index) = self.add_run(logs, run, from, payloads)? {
+            if let Ok(at) = logs.binary_search_by_key(&section.number, |log| log.number)
+                && let Some(index) = self.add_run(&logs[at], section, from, payloads)?
+            {
                 return Ok(Some((position, index)));
             }
         }
@@ -158,15 +159,11 @@ impl Window {
     /// Like [`Self::add_runs`], for one run. It stops only between blocks, or at an empty payload.
     fn add_run(
         &mut self,
-        logs: &[Arc<PublishedLog>],
+        log: &Arc<PublishedLog>,
         section: &SectionRun<'_>,
         from: Index,
         payloads: &mut Payloads<'_>,
     ) -> Result<Option<Index>> {
-        let Ok(position) = logs.binary_search_by_key(&section.number, |log| log.number) else {
-            return Ok(None);
-        };
-        let log = &logs[position];
         let version = log.version();
         let first = section.indexes.start.max(version.state.first).max(from);
         for index in first..section.indexes.end.min(version.state.next) {

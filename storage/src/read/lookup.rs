@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use crate::{
@@ -15,9 +16,15 @@ use crate::{
         groups::GroupNumber,
         is_zero, marker_offset,
         packed::{Blocks, Extent, InBlock},
-        replaced::RunSearch,
+        replaced::{RunSearch, exclude_replaced},
         stored::Lost,
     },
+    batch::{
+        GroupSections, LARGE_BATCH_LEN, crc,
+        packed::LastBlock,
+        stored::{StoredEntry, plain_checksum},
+    },
+    entry::Entry,
     entry::{EntryId, Index},
     envelope::{Mode, PlainChecksum},
     group::index::{RowBounds, read_len::footprint},
@@ -27,7 +34,7 @@ use crate::{
 const ALIGN: u64 = 8;
 /// A header with more bytes of sections than this is worth caching. It exceeds the distance between
 /// index rows, so the batch is the last one of its row.
-const LARGE_HEADER_LEN: usize = 8 << 10;
+const LARGE_HEADER_LEN: u64 = 8 << 10;
 
 /// A range of a segment file in memory, to be searched for the entries of one group.
 #[derive(Clone, Debug)]
@@ -48,12 +55,13 @@ impl Region {
     }
 
     /// Returns the bytes of the file `range`, if the region contains all of them.
+    #[inline]
     pub(super) fn get(&self, range: &Range<u64>) -> Option<&[u8]> {
         self.tail(range.start).get(..usize::try_from(range.end - range.start).ok()?)
     }
 
     /// Finds the first batch at or after `offset` that contains `index`.
-    pub(crate) fn find(&self, mut offset: u64, index: Index, bounds: RowBounds) -> Lookup<'_> {
+    pub(crate) fn find(&self, mut offset: u64, index: Index, bounds: RowBounds) -> Lookup {
         while offset < bounds.end {
             let rest = self.tail(offset);
             let Some(fixed) = rest.get(..BATCH_HEADER_LEN) else {
@@ -92,7 +100,7 @@ impl Region {
         offset: u64,
         index: Index,
         bounds: RowBounds,
-    ) -> Option<RunLocation<'_>> {
+    ) -> Option<RunLocation> {
         match self.find(offset, index, bounds) {
             Lookup::Run(run) if run.end <= self.end() => Some(run),
             _ => None,
@@ -104,59 +112,63 @@ impl Region {
     ///
     /// A rewritten copy of the entry is accepted too. Only a truncation can make such a copy stale,
     /// and a truncation starts a new index row, so the search would have started after that copy.
-    fn find_in_batch(&self, header: &BatchHeader, offset: u64, index: Index) -> Option<Lookup<'_>> {
-        let bytes = self.tail(offset);
+    fn find_in_batch(&self, header: &BatchHeader, offset: u64, index: Index) -> Option<Lookup> {
         let mut search = RunSearch::new(index);
-        let mut runs = 0;
-        let mut sections = self.format.sections(header, bytes);
-        loop {
-            sections.skip_other_groups(self.group);
-            let Some(section) = sections.next() else { break };
-            let GroupSection { number, body, .. } = section.ok()?;
-            match body {
-                _ if number != self.group => {}
-                Section::Entries(run) | Section::Rewrite(run) => {
-                    runs += 1;
-                    search.push(&run, || (run, sections.remaining_len()));
-                }
-                // The entry was rewritten into this batch without its payload.
-                Section::RewriteLost(id, _) if id.index == index => {
-                    return Some(Lookup::BadHeader { offset });
-                }
-                _ => {}
+        let (mut run_count, mut is_lost) = (0, false);
+        let parsed = self.visit(header, offset, |section, rest| match section {
+            Section::Entries(run) | Section::Rewrite(run) => {
+                run_count += 1;
+                search.push(&run, || (run.mode, RunLocation::new(header, offset, &run, rest)));
             }
-        }
-        let ((run, remaining), next) = search.finish()?;
-        if run.mode != self.mode || !header.is_crc_valid(bytes, self.salt, offset) {
+            // The entry was rewritten into this batch without its payload.
+            Section::RewriteLost(id, _) => is_lost |= id.index == index,
+            _ => {}
+        });
+        if is_lost {
             return Some(Lookup::BadHeader { offset });
         }
-        let location = RunLocation::new(header, offset, (run, sections.blocks()), remaining);
-        Some(Lookup::Run(RunLocation { next, is_only_run: runs == 1, ..location }))
+        let ((mode, run), next) = parsed.and(search.finish())?;
+        if mode != self.mode || !header.is_crc_valid(self.tail(offset), self.salt, offset) {
+            return Some(Lookup::BadHeader { offset });
+        }
+        Some(Lookup::Run(RunLocation { next, is_only_run: run_count == 1, ..run }))
     }
 
-    /// Returns all of the group's runs in the batch in which a search has found `found`, in the
-    /// order of their sections. The later ones may replace entries of the earlier ones.
-    pub(super) fn runs_beside(
-        &self,
-        found: &RunLocation<'_>,
-    ) -> impl Iterator<Item = RunLocation<'_>> {
-        let offset = found.batch;
-        let bytes = self.tail(offset);
-        let header = BatchHeader::peek(bytes, self.salt, offset);
-        let mut parsed = header.map(|header| (self.format.sections(&header, bytes), header));
-        std::iter::from_fn(move || {
-            let (sections, header) = parsed.as_mut()?;
-            loop {
-                sections.skip_other_groups(self.group);
-                let GroupSection { number, body, .. } = sections.next()?.ok()?;
-                if let Section::Entries(run) | Section::Rewrite(run) = body
-                    && (number, run.mode) == (self.group, self.mode)
-                {
-                    let run = (run, sections.blocks());
-                    return Some(RunLocation::new(header, offset, run, sections.remaining_len()));
-                }
+    /// Passes each of the group's sections in the batch at `offset` to `each`, with the sections
+    /// after it. Returns `None` at a malformed one.
+    #[inline(always)]
+    fn visit<'a>(
+        &'a self,
+        header: &BatchHeader,
+        offset: u64,
+        mut each: impl FnMut(Section<'a>, &GroupSections<'a>),
+    ) -> Option<()> {
+        let mut sections = self.format.sections(header, self.tail(offset));
+        loop {
+            sections.skip_other_groups(self.group);
+            let Some(section) = sections.next() else { return Some(()) };
+            let GroupSection { number, body, .. } = section.ok()?;
+            if number == self.group {
+                each(body, &sections);
             }
-        })
+        }
+    }
+
+    /// Returns the group's live runs in the batch at `offset`, in index order. A search has verified
+    /// its header.
+    pub(super) fn live_runs(&self, offset: u64) -> Option<Vec<RunLocation>> {
+        let header = BatchHeader::peek_any(self.tail(offset))?;
+        let mut runs = Vec::new();
+        self.visit(&header, offset, |section, rest| {
+            if let Section::Entries(run) | Section::Rewrite(run) = section
+                && run.mode == self.mode
+            {
+                runs.push(RunLocation::new(&header, offset, &run, rest));
+            }
+        })?;
+        exclude_replaced(runs.iter_mut().map(|run| (run.first.index, &mut run.next)));
+        runs.retain(|run| run.first.index < run.next);
+        Some(runs)
     }
 
     /// Returns the offset of the batch that contains `index`, if [`Self::find`] failed only because
@@ -180,54 +192,75 @@ impl Region {
     /// Returns the payload that refills `index` in the batch at `offset`.
     pub(crate) fn find_refill(&self, offset: u64, index: Index) -> Option<PayloadRef> {
         let mut found = None;
-        for section in self.format.sections(&self.verified_header(offset)?, self.tail(offset)) {
-            let GroupSection { number, body, .. } = section.ok()?;
-            if let Section::Refill { id, crc, body, mode, checksum } = body
-                && (number, id.index, mode) == (self.group, index, self.mode)
+        self.visit(&self.verified_header(offset)?, offset, |section, _| {
+            if let Section::Refill { id, crc, body, mode, checksum } = section
+                && (id.index, mode) == (index, self.mode)
             {
-                let (range, in_block) = self.stored_range(offset, body);
-                found = Some(PayloadRef {
-                    id,
-                    batch: offset,
-                    is_cached: false,
-                    range,
-                    in_block,
-                    crc,
-                    checksum,
-                    bytes: None,
-                });
+                let (range, in_block) = self.in_blocks(offset, body);
+                found = Some(PayloadRef { id, batch: offset, range, in_block, crc, checksum });
             }
-        }
+        })?;
         found
     }
 
-    /// Returns the file range that stores a payload of the batch at `offset`, whose sections are in
-    /// the region. `payload` is the range that its section gives.
+    /// Locates the payload of `index`, which must be in `run`. Like the next methods, it needs the
+    /// region in which `run` was found.
+    #[inline]
+    pub(super) fn payload(&self, run: &RunLocation, index: Index) -> PayloadRef {
+        let (end, crc) = self.table_entry(run, index);
+        let (range, in_block) = self.stored_range(run, self.payload_start(run, index)..end);
+        let len = self.mode.checksum_len();
+        let at = run.table + 8 * u64::from(run.count) + (index - run.first.index) * len as u64;
+        let checksum = plain_checksum(crc, &self.tail(at)[..len]);
+        let id = EntryId { index, ..run.first };
+        PayloadRef { id, batch: run.batch, range, in_block, crc, checksum }
+    }
+
+    /// Returns the file offset at which the payload of `index` would end if it were in no block, and
+    /// its CRC.
+    #[inline]
+    pub(super) fn table_entry(&self, run: &RunLocation, index: Index) -> (u64, u32) {
+        let row = &self.tail(run.table + 8 * (index - run.first.index))[..8];
+        (run.body + u64::from(LE::read_u32(row)), LE::read_u32(&row[4..]))
+    }
+
+    /// Returns the file offset at which the payload of `index` would start if it were in no block.
+    #[inline]
+    pub(super) fn payload_start(&self, run: &RunLocation, index: Index) -> u64 {
+        if index == run.first.index { run.body } else { self.table_entry(run, index - 1).0 }
+    }
+
+    /// Returns the file range that stores the payload which the entry table places at `plain`.
+    #[inline]
     pub(super) fn stored_range(
         &self,
-        offset: u64,
-        payload: Range<usize>,
+        run: &RunLocation,
+        plain: Range<u64>,
     ) -> (Range<u64>, Option<InBlock>) {
-        in_file(offset, Blocks::of(self.tail(offset)).locate(payload))
+        if !run.has_blocks {
+            return (plain, None);
+        }
+        let in_batch = |offset: u64| usize::try_from(offset - run.batch).unwrap_or(usize::MAX);
+        self.in_blocks(run.batch, in_batch(plain.start)..in_batch(plain.end))
     }
 
-    /// Returns what the batch at `offset` records about `index`, if it rewrote that entry without
-    /// its payload.
-    pub(super) fn find_lost(&self, offset: u64, index: Index) -> Option<Lost> {
+    /// Like [`Self::stored_range`], for the range that a section of the batch at `offset` gives.
+    fn in_blocks(&self, offset: u64, payload: Range<usize>) -> (Range<u64>, Option<InBlock>) {
+        let Extent { stored, in_block } = Blocks::of(self.tail(offset)).locate(payload);
+        (offset + stored.start as u64..offset + stored.end as u64, in_block)
+    }
+
+    /// Returns the group, the index and the record of each entry that the batch at `offset` has
+    /// rewritten without its payload, or `None` if its header is invalid.
+    pub(super) fn lost_entries(
+        &self,
+        offset: u64,
+    ) -> Option<impl Iterator<Item = (GroupNumber, Index, Lost)>> {
         let sections = self.format.sections(&self.verified_header(offset)?, self.tail(offset));
-        let mut own = sections.map_while(Result::ok).filter(|found| found.number == self.group);
-        own.find_map(|section| match section.body {
-            Section::RewriteLost(id, lost) if id.index == index => Some(lost),
+        Some(sections.map_while(Result::ok).filter_map(|section| match section.body {
+            Section::RewriteLost(id, lost) => Some((section.number, id.index, lost)),
             _ => None,
-        })
-    }
-
-    /// Returns whether the batch at `offset` holds an abandoned entry of any group, or `None` if its
-    /// header is invalid.
-    pub(super) fn has_lost(&self, offset: u64) -> Option<bool> {
-        let sections = self.format.sections(&self.verified_header(offset)?, self.tail(offset));
-        let mut bodies = sections.map_while(Result::ok).map(|section| section.body);
-        Some(bodies.any(|body| matches!(body, Section::RewriteLost(..))))
+        }))
     }
 
     /// Returns the header at `offset`, if its sections are in the region and its CRC is valid.
@@ -238,118 +271,144 @@ impl Region {
     }
 
     /// Returns the bytes from the file `offset` on, or nothing if it is outside the region.
+    #[inline]
     pub(super) fn tail(&self, offset: u64) -> &[u8] {
         let at = offset.checked_sub(self.base).and_then(|at| usize::try_from(at).ok());
         at.and_then(|at| self.bytes.get(at..)).unwrap_or_default()
     }
 }
 
-/// A run of entries found in a region. Offsets are file offsets unless noted otherwise.
+/// A run of entries found in a region. Offsets are file offsets.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RunLocation<'a> {
-    pub(crate) run: EntryRun<'a>,
-    pub(crate) blocks: Blocks<'a>,
+pub(crate) struct RunLocation {
+    pub(super) first: EntryId,
+    /// The number of entries, including any that are no longer live.
+    count: u32,
+
+    /// The bytes that their payloads take on disk.
+    stored_len: u32,
     /// One past the last entry that no later run of the same batch replaces.
-    pub(crate) next: Index,
-    /// Offset of the batch.
-    pub(crate) batch: u64,
-    /// Length of the batch's header and sections.
-    pub(crate) header_len: usize,
-    /// End of the batch.
-    pub(crate) end: u64,
+    pub(super) next: Index,
+    /// The batch, the end of its sections, and its own end.
+    pub(super) batch: u64,
+    pub(super) header_end: u64,
+    pub(super) end: u64,
+    /// The run's entry table, and its payloads as if they were in no block.
+    table: u64,
+    body: u64,
+    pub(super) has_blocks: bool,
     /// Whether this is the log's only run in the batch.
-    pub(crate) is_only_run: bool,
-    /// Offset of the run's entry table from the start of the batch.
-    pub(crate) table: usize,
-    /// Offset of the batch at which to search for the following entry: this one or the next.
-    pub(crate) after: u64,
+    pub(super) is_only_run: bool,
+    /// The batch at which to search for the following entry: this one or the next.
+    pub(super) after: u64,
 }
 
-impl<'a> RunLocation<'a> {
-    /// Describes a run in the batch at `offset`, whose section is followed by `remaining` bytes of
-    /// sections. It takes no account of the batch's other runs.
+impl RunLocation {
+    /// Describes a run in the batch at `offset`, whose section is followed by `rest`. It takes no
+    /// account of the batch's other runs.
+    #[inline]
     fn new(
         header: &BatchHeader,
         offset: u64,
-        (run, blocks): (EntryRun<'a>, Blocks<'a>),
-        remaining: usize,
+        run: &EntryRun<'_>,
+        rest: &GroupSections<'_>,
     ) -> Self {
+        let header_end = offset + header.metadata_len() as u64;
         let end = offset + header.len() as u64;
         Self {
-            run,
-            blocks,
+            first: run.first,
+            count: run.count,
+            stored_len: run.share.unwrap_or_else(|| run.payloads_len()),
             next: run.last() + 1,
             batch: offset,
-            header_len: header.metadata_len(),
+            header_end,
             end,
+            table: header_end - (rest.remaining_len() + run.table.len()) as u64,
+            body: offset + run.body as u64,
+            has_blocks: !rest.blocks().is_empty(),
             is_only_run: false,
-            table: header.metadata_len() - remaining - run.table.len(),
-            after: if remaining == 0 { end } else { offset },
+            after: if rest.remaining_len() == 0 { end } else { offset },
         }
+    }
+
+    /// Excludes the entries from `next` on.
+    pub(super) fn before(self, next: Index) -> Self {
+        Self { next: self.next.min(next), ..self }
     }
 
     /// Whether it takes too long to read and verify the batch's header for each entry.
     pub(super) const fn has_large_header(&self) -> bool {
-        self.header_len > LARGE_HEADER_LEN
+        self.header_end - self.batch > LARGE_HEADER_LEN
     }
 
     /// Whether the batch has only one entry of the group, so that its header is needed only once.
     pub(super) const fn is_lone_entry(&self) -> bool {
-        self.is_only_run && self.run.count == 1
+        self.is_only_run && self.count == 1
     }
 
     /// Returns the [`footprint`] of the run's entries.
     pub(super) fn footprint(&self) -> usize {
-        let run = self.run.appended();
-        footprint(run.count, run.bytes)
+        footprint(self.count.into(), self.stored_len.into())
     }
-
-    /// Returns the ID, file range and checksums of the entry `index`, which must be in the run.
-    pub(crate) fn payload(&self, index: Index) -> PayloadRef {
-        let i = u32::try_from(index - self.run.first.index).expect("the index is in the run");
-        let (range, crc) = self.run.payload(i);
-        let (range, in_block) = in_file(self.batch, self.blocks.locate(range));
-        PayloadRef {
-            id: self.run.id(index),
-            batch: self.batch,
-            is_cached: false,
-            range,
-            in_block,
-            crc,
-            checksum: self.run.checksum(i),
-            bytes: None,
-        }
-    }
-}
-
-/// Converts an extent of the batch at `offset` to file offsets.
-#[inline]
-const fn in_file(offset: u64, extent: Extent) -> (Range<u64>, Option<InBlock>) {
-    (offset + extent.stored.start as u64..offset + extent.stored.end as u64, extent.in_block)
 }
 
 /// The location and checksum of a payload in its segment.
 #[derive(Clone, Debug)]
 pub(crate) struct PayloadRef {
-    pub(crate) id: EntryId,
+    pub(super) id: EntryId,
     /// The offset of its batch.
-    pub(crate) batch: u64,
-    /// Whether `bytes` are from the ring, and so need no digest.
-    pub(crate) is_cached: bool,
-    pub(crate) range: Range<u64>,
+    pub(super) batch: u64,
+    pub(super) range: Range<u64>,
     /// Set if `range` is a compressed block that contains the payload.
-    pub(crate) in_block: Option<InBlock>,
+    pub(super) in_block: Option<InBlock>,
     /// The CRC of the payload, or of its envelope.
-    pub(crate) crc: u32,
-    pub(crate) checksum: PlainChecksum,
-    /// The bytes of `range`, if they are already in memory. They have not been verified.
-    pub(crate) bytes: Option<Bytes>,
+    pub(super) crc: u32,
+    pub(super) checksum: PlainChecksum,
+}
+
+impl PayloadRef {
+    pub(super) fn len(&self) -> usize {
+        usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the bytes of `range`, if `region` has them. With `copies`, they do not keep its buffer
+    /// alive. Large payloads are not copied, because they normally have a buffer of their own.
+    #[inline]
+    pub(super) fn bytes_in(&self, region: &Region, copies: bool) -> Option<Bytes> {
+        let bytes = region.get(&self.range)?;
+        let copies = copies && self.in_block.is_none() && bytes.len() < LARGE_BATCH_LEN;
+        Some(if copies { Bytes::copy_from_slice(bytes) } else { region.bytes.slice_ref(bytes) })
+    }
+
+    /// Returns the entry if its payload matches its CRC. `read` supplies the bytes of `range`, unless
+    /// `last` is that block.
+    #[inline(always)]
+    pub(super) fn verified<E>(
+        &self,
+        last: &mut LastBlock,
+        read: impl FnOnce() -> Result<Bytes, E>,
+    ) -> Result<Option<StoredEntry>, E> {
+        let payload = match self.in_block {
+            None => Some(read()?).filter(|payload| payload.len() == self.len()),
+            Some(in_block) => {
+                if !last.is_at(self.range.start) {
+                    last.load(self.range.start, &read()?, in_block);
+                }
+                last.take(in_block)
+            }
+        };
+        let entry = |payload| StoredEntry {
+            entry: Entry { id: self.id, payload },
+            checksum: self.checksum,
+        };
+        Ok(payload.filter(|payload| crc::hash(payload) == self.crc).map(entry))
+    }
 }
 
 /// Outcome of [`Region::find`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Lookup<'a> {
-    Run(RunLocation<'a>),
+pub(crate) enum Lookup {
+    Run(RunLocation),
     /// The region ends too early. Read `len` bytes at `offset` and continue there.
     NeedMore {
         offset: u64,

@@ -25,12 +25,11 @@ pub(crate) mod live_batches;
 pub(crate) mod location_cache;
 mod lone;
 pub(crate) mod lookup;
-mod neighbor_cache;
+
 pub(crate) mod published;
 mod recent;
 pub(crate) mod replay;
 pub(crate) mod runs;
-pub(crate) mod scanned;
 
 use std::{ops::Range, sync::Arc};
 
@@ -103,12 +102,9 @@ impl LogReader {
     /// Returns the last index, or `None` if the log is empty.
     #[must_use]
     pub fn last_log_index(&self) -> Option<Index> {
-        let version = self.published.version();
-        if version.state.is_empty() {
-            // `last` may still name a trimmed entry.
-            return None;
-        }
-        version.state.last.map(|id| id.index)
+        let state = &self.published.version().state;
+        // In an empty log, `last` may still name a trimmed entry.
+        state.last.filter(|_| !state.is_empty()).map(|id| id.index)
     }
 
     /// Returns the index of the next entry to be appended.
@@ -244,18 +240,7 @@ impl LogReader {
         range: Range<Index>,
         max_bytes: u64,
     ) -> Entries {
-        let end = range.end.min(version.state.next);
-        Entries {
-            published: Arc::clone(&self.published),
-            version,
-            next: range.start,
-            end,
-            budget: max_bytes,
-            first: true,
-            run: None,
-            decoder: None,
-            reads_all_headers: false,
-        }
+        Entries::new(Arc::clone(&self.published), version, range, max_bytes)
     }
 
     /// Reads the entries in `range`, and returns the bytes that each payload takes on disk.
@@ -291,13 +276,9 @@ impl LogReader {
         let overhead = self.published.mode.envelope_overhead() as u64;
         // If the index rows cannot be loaded, only the per-entry overhead is counted.
         for location in version.index.row_locations(first, next).unwrap_or_default() {
-            let is_whole_row = location.row.first == at;
-            let known = if is_whole_row {
-                version.index.rewritten_bytes(at).or(location.row.payload_bytes())
-            } else {
-                // The row's total includes entries before `at`.
-                None
-            };
+            // The total of a row that starts earlier includes other entries.
+            let total = || version.index.rewritten_bytes(at).or(location.row.payload_bytes());
+            let known = (location.row.first == at).then(total).flatten();
             // This is an estimate, so an unreadable entry counts as empty.
             let measure = || self.stored_lens(at..location.next).filter_map(Result::ok).sum();
             let stored = known.unwrap_or_else(measure);

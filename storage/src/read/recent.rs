@@ -8,12 +8,12 @@ use std::ops::Range;
 use super::{
     LogReader, PROBE_LEN, check_in_range,
     cursor::RunCursor,
-    lookup::{Lookup, PayloadRef},
+    fetch::{ReadLens, search_row},
+    missing_entry,
     published::PublishedLog,
 };
 use crate::{
     entry::{Entry, Index},
-    envelope::Mode,
     group::Version,
 };
 
@@ -25,7 +25,7 @@ impl LogReader {
     pub fn recent_entries(&self, range: Range<Index>, max_bytes: u64) -> Option<Vec<Entry>> {
         let log = &self.published;
         let version = log.version();
-        let mut decoder = (log.mode != Mode::Plain).then(|| log.shared.codec.decoder());
+        let mut decoder = None;
         let mut cursor: Option<RunCursor> = None;
         let mut entries = Vec::new();
         let mut budget = max_bytes;
@@ -37,17 +37,12 @@ impl LogReader {
                 cursor = log.recent_cursor(&version, index);
             }
             let run = cursor.as_mut()?;
-            let payload = run.payload(index, true)?;
-            let len = usize::try_from(payload.range.end - payload.range.start).ok()?;
-            let read = || run.segment.recent(payload.range.start, len).map(Into::into);
-            let bytes = Some(payload.bytes.clone().or_else(read)?);
-            let payload = PayloadRef { bytes, is_cached: true, ..payload };
-            // After an error, the caller falls back to an ordinary read, which reports it.
-            let stored = run.read(log, payload).ok()?;
-            let entry = match &mut decoder {
-                Some(decoder) => log.decode(&version, stored, decoder).ok()?,
-                None => stored.entry,
-            };
+            let payload = run.payload(index);
+            // The bytes of the ring need no digest.
+            let recent = || run.segment.recent(payload.range.start, payload.len()).map(Into::into);
+            let read = || payload.bytes_in(&run.payloads, run.copies).or_else(recent).ok_or(());
+            let stored = payload.verified(&mut run.last_block, read).ok()??;
+            let entry = log.try_decode(stored, &mut decoder)?;
             let len = entry.payload.len() as u64;
             if len > budget && !entries.is_empty() {
                 break;
@@ -68,28 +63,23 @@ impl PublishedLog {
             return None;
         }
         let location = self.locate(version, index).ok().filter(|location| !location.sealed)?;
-        let (segment, mut offset) = (location.segment, u64::from(location.row.offset));
-        if !segment.is_recent(offset) {
+        let segment = location.segment;
+        if !segment.is_recent(location.row.offset.into()) {
             return None;
         }
         if let Some(cursor) = self.cursor_with_cached_header(&location, index) {
             return Some(cursor);
         }
-        let mut len = location.probe_len(PROBE_LEN);
-        loop {
-            let region = self.region(segment, segment.recent(offset, len)?.into(), offset);
-            match region.find(offset, index, location.bounds()) {
-                Lookup::Run(run) => {
-                    let mut cursor = self.cursor(&location, (&region, &run), index, false);
-                    cursor.copies = region.bytes.len() > run.footprint();
-                    return Some(cursor);
-                }
-                Lookup::NeedMore { offset: at, len: needed } if at > offset || needed > len => {
-                    (offset, len) = (at, needed);
-                }
-                _ => return None,
-            }
-        }
+        let lens = ReadLens { first: location.probe_len(PROBE_LEN), later: 0 };
+        let read = |offset, len| {
+            let bytes = segment.recent(offset, len).ok_or_else(|| missing_entry(self, index))?;
+            Ok(self.region(segment, bytes.into(), offset))
+        };
+        let (region, run) = search_row(&location, lens, index, read).ok()?;
+        let copies = region.bytes.len() > run.footprint();
+        let mut cursor = self.cursor(&location, (region, run), index, false);
+        cursor.copies = copies;
+        Some(cursor)
     }
 }
 

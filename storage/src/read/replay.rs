@@ -21,12 +21,11 @@ use std::{
 
 use crate::{
     batch::{PAGE, Payloads, groups::GroupNumber, stored::StoredEntry},
-    cpu::prefetch::prefetch_slice,
     entry::{Entry, Index},
-    envelope::{Decoder, Mode},
     error::{Error, Result},
     group::{Version, index::extent::LiveExtent},
     layout::SegmentId,
+    read::decode::LazyDecoder,
     read::{
         Entries, LogReader,
         published::PublishedLog,
@@ -63,12 +62,10 @@ pub struct Replay {
     reading: Option<(usize, Entries)>,
     /// The errors of the groups that cannot be replayed at all.
     refusals: Vec<(u64, Error)>,
-    decoder: Option<Box<Decoder>>,
+    decoder: LazyDecoder,
 }
 
 struct GroupCursor {
-    key: u64,
-    mode: Mode,
     /// The entries of this pass that have not been queued.
     remaining: Range<Index>,
     /// The last extent that was looked up. It normally serves for a whole segment.
@@ -101,21 +98,20 @@ impl Replay {
     ) -> Self {
         starts.sort_unstable_by_key(|(log, _)| log.number);
         debug_assert!(starts.is_sorted_by(|a, b| a.0.number < b.0.number), "a log is repeated");
-        let mut numbers = Vec::with_capacity(starts.len());
         let mut groups = Vec::with_capacity(starts.len());
         for (log, start) in starts {
             let group = GroupCursor::new(log, start);
             let first = group.version.state.first;
             if let Some(index) = start.filter(|&index| index < first) {
-                refusals.push((group.key, Error::Trimmed { index, first }));
+                refusals.push((group.log.key, Error::Trimmed { index, first }));
                 continue;
             }
-            numbers.push(group.log.number);
+
             groups.push(group);
         }
         Self {
             finished_count: groups.len(),
-            numbers,
+            numbers: groups.iter().map(|group| group.log.number).collect(),
             groups,
             segments: VecDeque::new(),
             scan_counts: BTreeMap::new(),
@@ -166,13 +162,10 @@ impl Replay {
             return Some(());
         };
         let end = cursor.scan.next_batch(&cursor.segment, |runs, payloads| {
-            let wanted =
-                runs.iter().filter_map(|run| Some((position_of(numbers, run.number)?, run)));
-            for (at, _) in wanted.clone() {
-                prefetch_slice(&groups[at..=at]);
-            }
-            for (at, run) in wanted {
-                groups[at].take(run, payloads, |queued| queue.push_back((at, queued)));
+            for run in runs {
+                if let Some(at) = position_of(numbers, run.number) {
+                    groups[at].take(run, payloads, |queued| queue.push_back((at, queued)));
+                }
             }
         });
         let scanned = queue.iter().filter(|(_, queued)| matches!(queued, Queued::Scanned(_)));
@@ -200,20 +193,15 @@ impl Replay {
                 self.fill_queue()?;
                 continue;
             };
-            let GroupCursor { mode, has_failed, log, version, .. } = &self.groups[at];
+            let GroupCursor { has_failed, log, version, .. } = &self.groups[at];
             match queued {
                 _ if *has_failed => {}
-                Queued::Scanned(stored) if *mode == Mode::Plain => {
-                    return Some((at, Ok(stored.entry)));
-                }
                 Queued::Scanned(stored) => {
-                    let new = || Box::new(log.shared.codec.decoder());
-                    let decoder = self.decoder.get_or_insert_with(new);
-                    return Some((at, log.decode(version, stored, decoder)));
+                    return Some((at, log.decode(version, stored, &mut self.decoder)));
                 }
                 Queued::ByIndex(indexes) => {
-                    let reader = LogReader { published: Arc::clone(log) };
-                    let entries = reader.entries_of(Arc::clone(version), indexes, u64::MAX);
+                    let entries =
+                        Entries::new(Arc::clone(log), Arc::clone(version), indexes, u64::MAX);
                     self.reading = Some((at, entries));
                 }
             }
@@ -234,7 +222,7 @@ impl Iterator for Replay {
             group.has_failed = true;
             group.remaining = 0..0;
         }
-        Some((group.key, entry))
+        Some((group.log.key, entry))
     }
 }
 
@@ -263,8 +251,6 @@ impl GroupCursor {
         let version = log.version();
         let start = start.unwrap_or(version.state.first);
         Self {
-            key: log.key,
-            mode: log.mode,
             remaining: start..start,
             extent: LiveExtent::default(),
             has_failed: false,
@@ -283,14 +269,8 @@ impl GroupCursor {
     ) {
         let first = section.indexes.start.max(self.remaining.start);
         for index in first..section.indexes.end.min(self.remaining.end) {
-            if !self.extent.indexes.contains(&index) {
-                // After an error, the remaining entries get ordinary reads, which report it.
-                let rest = || LiveExtent { indexes: index..Index::MAX, ..LiveExtent::default() };
-                self.extent = self.log.extent(&self.version, index).unwrap_or_else(|_| rest());
-            }
-            if section.is_in(&self.extent)
-                && let Some(stored) = section.read(index, payloads)
-            {
+            let log = (&*self.log, &*self.version);
+            if let Some(stored) = section.read_live(log, &mut self.extent, index, payloads) {
                 debug_assert_eq!(Some(stored.entry.id), self.version.index.id(index));
                 if self.remaining.start < index {
                     queue(Queued::ByIndex(self.remaining.start..index));
@@ -305,7 +285,8 @@ impl GroupCursor {
 impl SegmentCursor {
     fn new(segment: &Arc<Segment>) -> Self {
         let segment = Arc::clone(segment);
-        Self { segment, scan: RunScan::Start, wanted_count: 0, read_count: 0, read_ahead_end: 0 }
+        let scan = RunScan::default();
+        Self { segment, scan, wanted_count: 0, read_count: 0, read_ahead_end: 0 }
     }
 
     fn is_worth_a_scan(&self, scan_count: u64) -> bool {

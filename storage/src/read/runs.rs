@@ -23,99 +23,79 @@ use crate::{
     read::published::PublishedLog,
     segment::{
         Segment,
-        scan::{FoundBatch, ScanStep, SuspendedScan},
+        header::BATCHES_OFFSET,
+        scan::{Buffer, CHUNK, FoundBatch, Scan, ScanStep},
     },
 };
 
 /// A position in one segment. It keeps no file open.
 #[derive(Default)]
-pub(crate) enum RunScan {
-    #[default]
-    Start,
-    At(SuspendedScan),
-    End,
+pub(crate) struct RunScan {
+    /// The offset of the next batch and the sequence number before it, or `None` at the start.
+    position: Option<(u64, u64)>,
+    /// The same for the last batch.
+    previous: Option<(u64, u64)>,
+    buffer: Buffer,
+    pub(super) is_done: bool,
+    /// Whether the scan has skipped any part of a sealed segment.
+    pub(super) has_gap: bool,
 }
 
 impl RunScan {
-    /// Returns a scan at the same position.
-    pub(super) fn without_buffer(&self) -> Self {
-        match self {
-            Self::Start => Self::Start,
-            Self::At(position) => Self::At(position.without_buffer()),
-            Self::End => Self::End,
-        }
+    /// Returns a scan from `offset`, at which no batch need start; see [`Scan::skip_damage`].
+    pub(super) fn near(offset: u64) -> Self {
+        Self { position: (offset > BATCHES_OFFSET).then_some((offset, 0)), ..Self::default() }
     }
 
-    /// Moves back to the position of `earlier`. A batch that is still buffered is not read again.
-    pub(super) fn rewind(&mut self, earlier: Self) {
-        match (self, earlier) {
-            (Self::At(position), Self::At(earlier)) => position.rewind(&earlier),
-            (scan, earlier) => *scan = earlier,
-        }
+    /// Makes the last batch the next one. It is still buffered.
+    pub(super) const fn step_back(&mut self) {
+        self.position = self.previous;
     }
 
     /// Passes the runs and the payloads of the next batch to `visit`. Returns the end of that batch,
     /// or `None` once there is no further batch with a readable, valid header.
     ///
     /// # Errors
-    /// `Io` for a shortage.
+    /// `Io` for a shortage. The scan must then not continue.
     pub(super) fn next_batch(
         &mut self,
         segment: &Segment,
         visit: impl FnOnce(&[SectionRun<'_>], &mut Payloads<'_>),
     ) -> Result<Option<u64>> {
-        self.next_batch_or_gap(segment, &mut false, visit)
-    }
-
-    /// Like [`Self::next_batch`], and sets `has_gap` if it skips any part of a sealed segment.
-    pub(super) fn next_batch_or_gap(
-        &mut self,
-        segment: &Segment,
-        has_gap: &mut bool,
-        visit: impl FnOnce(&[SectionRun<'_>], &mut Payloads<'_>),
-    ) -> Result<Option<u64>> {
-        if matches!(self, Self::Start) {
-            *self = Self::At(SuspendedScan::at_start(&segment.header));
-        }
-        let Self::At(position) = self else { return Ok(None) };
+        let io = |e| Error::io("read", &segment.path, e);
         let context = segment.read_context(scanned_len(segment)).without_bodies();
-        let end = position.resume(&*segment.file, context, |scan| {
-            loop {
-                match scan.next() {
-                    Ok((ScanStep::Batch(at), bytes)) => {
-                        let is_usable = context.trusts_crcs(&at.header, bytes);
-                        match is_usable {
-                            true => segment.record_verified(at.offset..at.end()),
-                            false => reject(segment, &at)?,
-                        }
-                        let runs = is_usable.then(|| runs_of(segment, &at, bytes)).flatten();
-                        *has_gap |= runs.is_none();
-                        visit(&runs.unwrap_or_default(), &mut Payloads::of(bytes));
-                        return Ok(Some(at.end()));
+        let (offset, seq) = self.position.unwrap_or((BATCHES_OFFSET, segment.header.first_seq()));
+        let mut scan = Scan::new(&*segment.file, context, offset, seq).in_steps(CHUNK as u64);
+        scan.swap_buffer(&mut self.buffer);
+        while !self.is_done {
+            match scan.next() {
+                Ok((ScanStep::Batch(at), bytes)) => {
+                    let is_usable = context.trusts_crcs(&at.header, bytes);
+                    match is_usable {
+                        true => segment.record_verified(at.offset..at.end()),
+                        false => reject(segment, &at).map_err(io)?,
                     }
-                    Err(e) if is_shortage(&e) => return Err(e),
-                    _ => *has_gap |= scan.offset < context.end,
+                    let runs = is_usable.then(|| runs_of(segment, &at, bytes)).flatten();
+                    self.has_gap |= runs.is_none();
+                    visit(&runs.unwrap_or_default(), &mut Payloads::of(bytes));
+                    self.previous = Some((at.offset, at.prev_seq()));
+                    self.position = Some((scan.offset, scan.seq));
+                    scan.swap_buffer(&mut self.buffer);
+                    return Ok(Some(at.end()));
                 }
-                if segment.sealed().is_none() || !scan.skip_damage()? {
-                    return Ok(None);
-                }
+                Err(e) if is_shortage(&e) => return Err(io(e)),
+                _ => self.has_gap |= scan.offset < context.end,
             }
-        });
-        if matches!(end, Ok(None)) {
-            *self = Self::End;
+            self.is_done = segment.sealed().is_none() || !scan.skip_damage().map_err(io)?;
         }
-        end.map_err(|e| Error::io("read", &segment.path, e))
+        Ok(None)
     }
 }
 
 impl fmt::Debug for RunScan {
     /// Omits the buffer, which holds the application's data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Start => f.write_str("Start"),
-            Self::At(position) => write!(f, "At({})", position.offset),
-            Self::End => f.write_str("End"),
-        }
+        write!(f, "RunScan({:?})", self.position)
     }
 }
 
@@ -144,11 +124,11 @@ fn reject(segment: &Segment, at: &FoundBatch) -> io::Result<()> {
 pub(super) struct SectionRun<'a> {
     pub(super) number: GroupNumber,
     pub(super) run: EntryRun<'a>,
-    pub(super) is_rewritten: bool,
+    is_rewritten: bool,
     /// The entries that no later section of the batch replaces.
     pub(super) indexes: Range<Index>,
     segment: SegmentId,
-    pub(super) offset: u64,
+    offset: u64,
     seq: u64,
 }
 
@@ -182,6 +162,24 @@ impl SectionRun<'_> {
         (self.segment, self.is_rewritten) == (extent.segment, extent.is_rewritten)
             && extent.offsets.contains(&self.offset)
             && self.seq <= extent.seq_max
+    }
+
+    /// Returns a copy of the entry `index`, which must be in this section and live in `version`, if
+    /// this is its live copy and is intact. `extent` is the last one that was looked up for `log`.
+    #[inline]
+    pub(super) fn read_live(
+        &self,
+        (log, version): (&PublishedLog, &Version),
+        extent: &mut LiveExtent,
+        index: Index,
+        payloads: &mut Payloads<'_>,
+    ) -> Option<StoredEntry> {
+        if !extent.indexes.contains(&index) {
+            // After an error, the entries get ordinary reads, which report it.
+            let none = || LiveExtent { indexes: 0..Index::MAX, ..LiveExtent::default() };
+            *extent = log.extent(version, index).unwrap_or_else(|_| none());
+        }
+        self.is_in(extent).then(|| self.read(index, payloads))?
     }
 
     /// Returns the plain range of the payload of `index`, which must be in this section.

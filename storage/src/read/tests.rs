@@ -2,6 +2,7 @@
 
 mod batches;
 mod replaced;
+mod rewrites;
 mod unwritten;
 
 use std::{

@@ -10,7 +10,7 @@ use std::{io, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{file::SegmentFile, flipped::Correction};
+use super::{Segment, file::SegmentFile, flipped::Correction};
 use crate::fs::{File, forward::read_only};
 
 /// The most zeros that are added. A batch that lacks more than this is lost as a whole.
@@ -23,9 +23,8 @@ impl SegmentFile {
         if len <= self.len || !self.header.format.can_rewrite() {
             return self;
         }
-        let file =
-            Arc::new(Amended { file: self.file, cut: self.len, len, corrections: Vec::new() });
-        Self { file, len, ..self }
+        let amended = Amended { file: Some(self.file), cut: self.len, len, ..Amended::default() };
+        Self { file: Arc::new(amended), len, ..self }
     }
 
     /// Applies `corrections` to everything that is read.
@@ -34,14 +33,23 @@ impl SegmentFile {
             return self;
         }
         let (len, corrections) = (self.len, corrections.to_vec());
-        Self { file: Arc::new(Amended { file: self.file, cut: len, len, corrections }), ..self }
+        let amended = Amended { file: Some(self.file), cut: len, len, corrections };
+        Self { file: Arc::new(amended), ..self }
+    }
+}
+
+impl Segment {
+    /// Returns a segment with the same header, whose file is empty and cannot be written. It is for a
+    /// holder that must not keep the file's space in use.
+    pub(crate) fn detached(&self) -> Self {
+        Self::new(self.header, Arc::new(Amended::default()), self.path.clone(), self.older_end, 0)
     }
 }
 
 /// A read-only file whose bytes from `cut` to `len` are zero.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Amended {
-    file: Arc<dyn File>,
+    file: Option<Arc<dyn File>>,
     cut: u64,
     len: u64,
     corrections: Vec<Correction>,
@@ -49,8 +57,8 @@ struct Amended {
 
 impl File for Amended {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        if offset < self.cut {
-            let read = self.file.read_at(buf, offset)?;
+        if let Some(file) = self.file.as_ref().filter(|_| offset < self.cut) {
+            let read = file.read_at(buf, offset)?;
             for correction in &self.corrections {
                 let at = correction.offset.checked_sub(offset).and_then(|at| at.try_into().ok());
                 if let Some(at) = at.filter(|at: &usize| *at < read) {
@@ -70,7 +78,7 @@ impl File for Amended {
     }
 
     fn lost_ranges(&self) -> Vec<Range<u64>> {
-        self.file.lost_ranges()
+        self.file.as_ref().map_or_default(|file| file.lost_ranges())
     }
 
     fn map(&self) -> io::Result<Option<Bytes>> {

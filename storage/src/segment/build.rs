@@ -124,8 +124,7 @@ impl NewSegment {
         first: FirstBatch,
     ) -> Result<Self> {
         let FirstBatch { seq, mut state } = first;
-        let file = Arc::clone(&blank.file);
-        let len = blank.len;
+
         let created = u64::try_from(fs.now().as_nanos()).unwrap_or(u64::MAX);
         let recycled = blank.recycled;
         assert!(header.has_digests || !recycled, "only digests reveal a torn write in an old file");
@@ -140,9 +139,9 @@ impl NewSegment {
         };
         let mut new = Self {
             block: fs.block(),
-            file,
+            file: Arc::clone(&blank.file),
             path,
-            len,
+            len: blank.len,
             header,
             durable: seq,
             seq,
@@ -167,25 +166,12 @@ impl NewSegment {
     /// Assigns the next free offset to a batch and completes its header for that offset. The caller
     /// writes the batch later, possibly with others.
     pub(crate) fn assign_offset(&mut self, batch: &mut [u8], seq: u64) {
-        self.place(batch, seq, Placed::Batch);
-    }
-
-    /// Pads a marker, completes its header, and returns its offset.
-    fn place_marker(&mut self, marker: &mut Vec<u8>) -> u64 {
-        let at = marker_offset(self.end);
-        // Padding keeps later batches out of the blocks that hold State and the segment header.
-        pad_to_block(marker, at, self.block);
-        self.end = at;
-        self.place(marker, self.seq, Placed::Marker);
-        at
+        self.place(batch, seq, false);
     }
 
     /// Like [`Self::assign_offset`], for a batch or a marker.
-    fn place(&mut self, batch: &mut [u8], seq: u64, placed: Placed) {
-        let marker = placed == Placed::Marker;
-        let salt = self.header.salt;
-        let offset = self.end;
-        let durable = self.durable;
+    fn place(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
+        let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
         let digest = self.header.digest(&[batch]);
         complete_header(batch, HeaderParams { salt, offset, seq, durable, marker, digest });
         if !self.header.format.is_decodable(self.header.mode(), batch) {
@@ -221,7 +207,11 @@ impl NewSegment {
         preallocate_to: impl FnOnce(u64) -> u64,
     ) -> Result<BuiltSegment> {
         let before = self.end;
-        let at = self.place_marker(&mut marker);
+        let at = marker_offset(before);
+        // Padding keeps later batches out of the blocks that hold State and the segment header.
+        pad_to_block(&mut marker, at, self.block);
+        self.end = at;
+        self.place(&mut marker, self.seq, true);
         if let Some(offset) = self.undecodable {
             let cause =
                 format!("the batch at offset {offset} would be unreadable; report this bug");
@@ -261,11 +251,4 @@ impl NewSegment {
     fn io(&self, e: io::Error) -> Error {
         Error::io("write to", &self.path, e)
     }
-}
-
-/// What a header introduces.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Placed {
-    Batch,
-    Marker,
 }

@@ -82,10 +82,8 @@ impl SegmentFile {
         if matches!(tail_content, TailContent::EndMark | TailContent::Other(_)) {
             search(&*self.file, context, at.valid_end, at.seq, |found| {
                 tail.observe(&context, at, found);
-                if known_durable && tail.first.is_some() {
-                    return ControlFlow::Break(());
-                }
-                ControlFlow::Continue(())
+                let is_done = known_durable && tail.first.is_some();
+                if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })
             .map_err(|e| self.io(e))?;
         }
@@ -184,33 +182,30 @@ impl SegmentFile {
 
     /// Examines the bytes from the end of valid data to the end of the file.
     fn tail_content(&self, context: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
-        let content = self.content_as_read(context, at)?;
+        let end_mark = if at.zero_header { self.end_mark(context, at)? } else { None };
+        if end_mark == Some(true) {
+            return Ok(TailContent::EndMark);
+        }
+        let content_end = |from, to| content_end(&*self.file, from, to).map_err(|e| self.io(e));
+        // This takes unreadable sectors for garbage.
+        let content = content_end(at.valid_end, context.end)?;
+        if at.zero_header && content == at.valid_end {
+            return Ok(TailContent::Zeros);
+        }
         let unreadable = UnreadableTail::new(self.file.lost_ranges(), at.valid_end);
         if !at.zero_header || unreadable.ranges.is_empty() || unreadable.hides_next_write() {
-            return Ok(content);
+            return Ok(TailContent::Other(content));
         }
         // The bad sectors are in unused space, unless the readable ones show a write.
-        if self.end_mark(context, at)?.is_some() {
+        if end_mark.is_some() {
             return Ok(TailContent::EndMark);
         }
         for part in ranges_between(at.valid_end..context.end, &unreadable.ranges) {
-            if content_end(&*self.file, part.start, part.end).map_err(|e| self.io(e))? > part.start
-            {
-                return Ok(content);
+            if content_end(part.start, part.end)? > part.start {
+                return Ok(TailContent::Other(content));
             }
         }
         Ok(TailContent::Zeros)
-    }
-
-    /// Like [`Self::tail_content`], but takes unreadable sectors for garbage.
-    fn content_as_read(&self, context: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
-        if at.zero_header && self.end_mark(context, at)? == Some(true) {
-            return Ok(TailContent::EndMark);
-        }
-        let content =
-            content_end(&*self.file, at.valid_end, context.end).map_err(|e| self.io(e))?;
-        let empty = at.zero_header && content == at.valid_end;
-        Ok(if empty { TailContent::Zeros } else { TailContent::Other(content) })
     }
 
     /// Returns `None` unless the end mark of the last valid batch follows the zero header, and

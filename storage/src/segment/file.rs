@@ -2,10 +2,7 @@
 //!
 //! `walk` reads the batches of the resulting [`SegmentFile`].
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 
@@ -15,14 +12,14 @@ use crate::{
         state::LogState,
     },
     error::{Error, Evidence, Reason, Result},
-    fs::{Access, Dir, File, Fs, read_full},
+    fs::{Access, Dir, File, Fs},
     layout::{SegmentId, segment_name},
     segment::{
         Segment,
         header::{
             BATCHES_OFFSET, FORMAT_MAJOR, FORMAT_MINOR, HeaderError, Predecessor, SegmentHeader,
         },
-        lone,
+        lone, read_up_to,
         scan::{BufferedReader, FoundBatch, ReadContext, batch_at},
         segment_path,
     },
@@ -55,9 +52,8 @@ impl SegmentFile {
         let file =
             fs.open(Dir::Root, &segment_name(id), Access::Read).map_err(|e| io("open", e))?;
         let len = file.len().map_err(|e| io("read the length of", e))?;
-        let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize")];
-        let read = read_full(&*file, &mut front, 0).map_err(|e| io("read", e))?;
-        front.truncate(read);
+        let front_len = usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize");
+        let front = read_up_to(&*file, 0, front_len).map_err(|e| io("read", e))?;
         let corrupt = |reason, evidence| Error::corrupt(&path, 0, reason, evidence);
         let no_header = || corrupt(Reason::Header, Evidence::BornEnd(BATCHES_OFFSET));
         let header = SegmentHeader::decode(&front).map_err(|bad| match bad {
@@ -66,7 +62,11 @@ impl SegmentFile {
             }
             HeaderError::Both => no_header(),
             HeaderError::Differ => corrupt(Reason::HeaderCopiesDiffer, Evidence::Chain),
-            HeaderError::Newer { major, minor, incompat } => newer(&path, major, minor, incompat),
+            HeaderError::Newer { major, minor, incompat } => Error::NewerFormat {
+                path: path.clone(),
+                found: format!("{major}.{minor} (features {incompat:#x})"),
+                supported: format!("{FORMAT_MAJOR}.{FORMAT_MINOR}"),
+            },
         })?;
         if header.id != id {
             let how = format!("the file holds segment {}", header.id);
@@ -122,10 +122,7 @@ impl SegmentFile {
 
     /// Reads `len` bytes at `offset`, or fewer at the end of the file.
     pub(super) fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
-        let mut bytes = vec![0; len];
-        let read = read_full(&*self.file, &mut bytes, offset).map_err(|e| self.io(e))?;
-        bytes.truncate(read);
-        Ok(bytes)
+        read_up_to(&*self.file, offset, len).map_err(|e| self.io(e))
     }
 
     /// Returns the sections of one group in a batch of this segment, in order.
@@ -168,7 +165,7 @@ impl SegmentFile {
 
     /// Returns the sequence number of State, which is one less than that of the next batch.
     pub(crate) fn first_seq(&self) -> u64 {
-        self.header.predecessor.map_or(0, |p| p.last_seq)
+        self.header.first_seq()
     }
 
     /// Returns the error for a second pass that has not found the batches of the first.
@@ -180,14 +177,5 @@ impl SegmentFile {
 
     pub(crate) fn io(&self, e: std::io::Error) -> Error {
         Error::io("read", &self.path, e)
-    }
-}
-
-/// Returns the error for a segment whose version or features this reader does not support.
-fn newer(path: &Path, major: u16, minor: u16, features: u64) -> Error {
-    Error::NewerFormat {
-        path: path.to_path_buf(),
-        found: format!("{major}.{minor} (features {features:#x})"),
-        supported: format!("{FORMAT_MAJOR}.{FORMAT_MINOR}"),
     }
 }

@@ -122,6 +122,11 @@ impl SegmentHeader {
         self.encoding.mode()
     }
 
+    /// Returns the sequence number of State, which is one less than that of the next batch.
+    pub(crate) fn first_seq(&self) -> u64 {
+        self.predecessor.map_or(0, |it| it.last_seq)
+    }
+
     /// Returns the length of one encoded copy, including the key block if there is one.
     pub(crate) fn len(&self) -> usize {
         HEADER_LEN + if self.mode() == Mode::Encrypted { KEY_BLOCK_LEN } else { 0 }

@@ -20,7 +20,6 @@ use crate::{
         groups::changes::GroupChanges, marker_offset,
     },
     error::Result,
-    fs::read_full,
     segment::{evidence::SuspectPoint, file::SegmentFile, scan::FoundBatch},
 };
 
@@ -124,15 +123,15 @@ impl LengthCheck {
 /// Returns whether a batch with sequence number `seq` starts at `offset` and extends past the end
 /// of the file.
 fn crosses_end(segment: &SegmentFile, offset: u64, seq: u64) -> Result<bool> {
-    let mut bytes = [0; BATCH_HEADER_LEN + SECTION_HEADER_LEN];
-    let read = read_full(&*segment.file, &mut bytes, offset).map_err(|e| segment.io(e))?;
-    let len_max = segment.read_context(None).len_max(&bytes[BATCH_HEADER_LEN..]);
+    let bytes = segment.read(offset, BATCH_HEADER_LEN + SECTION_HEADER_LEN)?;
+    let sections = bytes.get(BATCH_HEADER_LEN..).unwrap_or_default();
+    let len_max = segment.read_context(None).len_max(sections);
     let salt = segment.header.salt;
     let crosses = |header: &BatchHeader| {
         let len = header.len() as u64;
         header.seq == seq && len <= len_max && offset + len > segment.len
     };
-    let Some(header) = BatchHeader::peek(&bytes[..read], salt, offset).filter(crosses) else {
+    let Some(header) = BatchHeader::peek(&bytes, salt, offset).filter(crosses) else {
         return Ok(false);
     };
     // The length may be what is damaged.

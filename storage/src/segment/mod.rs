@@ -18,7 +18,7 @@
 mod amended;
 pub(crate) mod build;
 pub(crate) mod deleted;
-mod detached;
+
 pub(crate) mod evidence;
 pub(crate) mod file;
 pub(crate) mod flipped;
@@ -38,7 +38,7 @@ use std::{
     io::{ErrorKind, IoSlice},
     path::PathBuf,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, Mutex, OnceLock, RwLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
@@ -48,7 +48,7 @@ use bytes::Bytes;
 use crate::{
     batch::PAGE,
     error::{Error, Result},
-    fs::{Access, Dir, File, Fs, write_full},
+    fs::{Access, Dir, File, Fs, lock_unpoisoned, read_full, write_full},
     layout::{SegmentId, segment_name},
     segment::{
         build::BlankFile, header::SegmentHeader, read_ahead::ScatteredReads, recent::Ring,
@@ -174,7 +174,7 @@ impl Segment {
     /// # Errors
     /// `Io` or `Full`, also if an earlier sync has failed, because its pages may be lost.
     pub(crate) fn sync(&self) -> Result<()> {
-        let mut first_error = self.sync_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first_error = lock_unpoisoned(&self.sync_error);
         let len = self.disk_len();
         let synced = match &*first_error {
             Some((kind, text)) => Err(std::io::Error::new(*kind, text.clone())),
@@ -258,7 +258,7 @@ impl Segment {
 
     /// Records that the batches up to `last_seq` end at `end`, for [`Self::whole_batch_len`].
     pub(crate) fn record_end(&self, end: u64, last_seq: u64) {
-        let count = last_seq.saturating_sub(self.header.predecessor.map_or(0, |it| it.last_seq));
+        let count = last_seq.saturating_sub(self.header.first_seq());
         let len = end.saturating_sub(self.header.initial_synced_len);
         self.mean_batch_len.store(len.checked_div(count).unwrap_or(0), Ordering::Relaxed);
     }
@@ -402,7 +402,7 @@ impl Segment {
     /// Shortens a sealed segment to its data, `keep` more bytes and one page. Returns the bytes
     /// freed. The successor's name must be durable, and no other thread may be deleting the file.
     pub(crate) fn release_tail(&self, fs: &dyn Fs, keep: u64) -> std::io::Result<u64> {
-        let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
+        let _filling = lock_unpoisoned(&self.filling);
         let unused = self.unused_len(fs, keep);
         if unused == 0 || self.is_unlinked() {
             return Ok(0);
@@ -450,7 +450,7 @@ impl Segment {
 
     /// Allocates `len` bytes, then sets the preallocated length to the offset that `fill` returns.
     fn prepare(&self, len: u64, fill: impl FnOnce(u64) -> std::io::Result<u64>) -> Result<()> {
-        let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
+        let _filling = lock_unpoisoned(&self.filling);
         let from = self.preallocated_len();
         if from >= len || self.sealed().is_some() {
             return Ok(());
@@ -487,6 +487,14 @@ pub(crate) fn fill(file: &dyn File, mut from: u64, to: u64) -> std::io::Result<(
         from += step;
     }
     Ok(())
+}
+
+/// Reads `len` bytes at `offset`, or fewer at the end of the file.
+pub(crate) fn read_up_to(file: &dyn File, offset: u64, len: usize) -> std::io::Result<Vec<u8>> {
+    let mut bytes = vec![0; len];
+    let read = read_full(file, &mut bytes, offset)?;
+    bytes.truncate(read);
+    Ok(bytes)
 }
 
 /// Returns the path of a segment, for error messages.

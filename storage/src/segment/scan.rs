@@ -24,80 +24,94 @@ use crate::{
     },
     envelope::Mode,
     fs::{File, SECTOR, is_shortage, read_full},
-    segment::header::{BATCHES_OFFSET, SegmentHeader},
+    segment::header::SegmentHeader,
 };
 
 /// The number of bytes to read ahead.
-const CHUNK: usize = 256 << 10;
+pub(crate) const CHUNK: usize = 256 << 10;
+
+/// The first read of a scan is shorter. The page faults of a new buffer take longer than the scan of
+/// a nearly empty segment.
+const FIRST_CHUNK: usize = 64 << 10;
+
+/// The bytes that a [`BufferedReader`] has read. They can outlive it.
+#[derive(Default)]
+pub(crate) struct Buffer {
+    bytes: Vec<u8>,
+    /// The file offset of the first byte.
+    start: u64,
+}
+
+impl Buffer {
+    /// The bytes from `offset` on.
+    #[inline]
+    fn tail(&self, offset: u64) -> &[u8] {
+        let skipped = offset.checked_sub(self.start).and_then(|len| usize::try_from(len).ok());
+        skipped.and_then(|len| self.bytes.get(len..)).unwrap_or_default()
+    }
+}
 
 /// A read-ahead buffer for sequential reads of one file.
 pub(crate) struct BufferedReader<'a> {
     file: &'a dyn File,
     /// Nothing at or beyond this offset is read.
     limit: u64,
-    buf: Vec<u8>,
-    /// The file offset of `buf[0]`.
-    start: u64,
+    buffer: Buffer,
     /// See [`Scan::in_steps`].
     step: Option<usize>,
 }
 
 impl<'a> BufferedReader<'a> {
     pub(crate) fn new(file: &'a dyn File, limit: u64) -> Self {
-        Self { file, limit, buf: Vec::new(), start: 0, step: None }
+        Self { file, limit, buffer: Buffer::default(), step: None }
     }
 
-    /// Returns a reader that has `buf` at `start`, and nothing after it.
-    pub(super) fn holding(file: &'a dyn File, start: u64, buf: Vec<u8>) -> Self {
-        Self { file, limit: start + buf.len() as u64, buf, start, step: None }
+    /// Returns a reader that has `bytes` at `start`, and nothing after it.
+    pub(super) fn holding(file: &'a dyn File, start: u64, bytes: Vec<u8>) -> Self {
+        Self {
+            file,
+            limit: start + bytes.len() as u64,
+            buffer: Buffer { bytes, start },
+            step: None,
+        }
     }
 
     /// Returns `len` bytes at `offset`, or fewer at the limit or the end of the file.
     pub(crate) fn get(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let want =
             usize::try_from(self.limit.saturating_sub(offset)).unwrap_or(usize::MAX).min(len);
-        if offset < self.start || offset + want as u64 > self.start + self.buf.len() as u64 {
-            let kept = if self.step.is_some() { self.buffered_from(offset) } else { 0 };
-            let ahead = want.max(kept + self.step.unwrap_or(CHUNK));
+        let have = self.buffer.tail(offset).len();
+        if have < want {
+            let kept = if self.step.is_some() { have } else { 0 };
+            let chunk = if self.buffer.bytes.is_empty() { FIRST_CHUNK } else { CHUNK };
+            let ahead = want.max(kept + self.step.unwrap_or(chunk));
             match self.load(offset, ahead, kept) {
                 // The error may be in the read-ahead range, so retry with only the requested bytes.
                 Err(_) if want < ahead => self.load(offset, want, 0)?,
                 loaded => loaded?,
             }
         }
-        let from = usize::try_from(offset - self.start).unwrap_or(usize::MAX);
-        let have = self.buf.get(from..).unwrap_or_default();
+        let have = self.buffer.tail(offset);
         Ok(&have[..have.len().min(want)])
-    }
-
-    /// The number of buffered bytes from `offset` on.
-    fn buffered_from(&self, offset: u64) -> usize {
-        let skipped = offset.checked_sub(self.start).and_then(|len| usize::try_from(len).ok());
-        skipped.map_or(0, |skipped| self.buf.len().saturating_sub(skipped))
     }
 
     /// Buffers `len` bytes at `offset`. The first `kept` of them are at the end of the buffer.
     fn load(&mut self, offset: u64, len: usize, kept: usize) -> io::Result<()> {
         let left = usize::try_from(self.limit.saturating_sub(offset)).unwrap_or(usize::MAX);
         let len = len.min(left);
+        let Buffer { bytes, start } = &mut self.buffer;
         if kept > 0 {
-            let from = self.buf.len() - kept;
-            self.buf.copy_within(from.., 0);
-            self.buf.resize(len, 0);
-        } else if self.buf.len() < len {
+            let from = bytes.len() - kept;
+            bytes.copy_within(from.., 0);
+        } else if bytes.len() < len {
             // A new allocation can use pre-zeroed pages; `resize` would write the zeros.
-            self.buf = vec![0; len];
+            *bytes = vec![0; len];
         }
-        self.buf.truncate(len);
-        self.start = offset;
-        match read_full(self.file, &mut self.buf[kept..], offset + kept as u64) {
-            Ok(n) => self.buf.truncate(kept + n),
-            Err(e) => {
-                self.buf.clear();
-                return Err(e);
-            }
-        }
-        Ok(())
+        bytes.resize(len, 0);
+        *start = offset;
+        let read = read_full(self.file, &mut bytes[kept..], offset + kept as u64);
+        bytes.truncate(read.as_ref().map_or(0, |len| kept + len));
+        read.map(drop)
     }
 }
 
@@ -127,7 +141,7 @@ impl FoundBatch {
     }
 
     /// Returns the sequence number of the batch before this one. State and markers reuse it.
-    pub(super) const fn prev_seq(&self) -> u64 {
+    pub(crate) const fn prev_seq(&self) -> u64 {
         let reuses_seq = self.state || self.header.is_marker();
         if reuses_seq { self.header.seq } else { self.header.seq.wrapping_sub(1) }
     }
@@ -236,55 +250,6 @@ pub(crate) struct Scan<'a> {
     last_state: Option<FoundBatch>,
 }
 
-/// The position and the buffer of a [`Scan`], without its file.
-#[derive(Default)]
-pub(crate) struct SuspendedScan {
-    pub(crate) offset: u64,
-    seq: u64,
-    buf: Vec<u8>,
-    start: u64,
-}
-
-impl SuspendedScan {
-    /// Returns a scan from the first batch of a segment.
-    pub(crate) fn at_start(header: &SegmentHeader) -> Self {
-        let seq = header.predecessor.map_or(0, |predecessor| predecessor.last_seq);
-        Self { offset: BATCHES_OFFSET, seq, ..Self::default() }
-    }
-
-    /// Returns a scan from `offset`, at which no batch need start; see [`Scan::skip_damage`].
-    pub(crate) fn near(offset: u64) -> Self {
-        Self { offset, ..Self::default() }
-    }
-
-    /// Returns a scan at the same position.
-    pub(crate) fn without_buffer(&self) -> Self {
-        Self { offset: self.offset, seq: self.seq, ..Self::default() }
-    }
-
-    /// Moves back to the position of `earlier`, and keeps the buffer.
-    pub(crate) const fn rewind(&mut self, earlier: &Self) {
-        self.offset = earlier.offset;
-        self.seq = earlier.seq;
-    }
-
-    /// Continues the scan for the duration of `read`.
-    pub(crate) fn resume<T>(
-        &mut self,
-        file: &dyn File,
-        context: ReadContext,
-        read: impl FnOnce(&mut Scan<'_>) -> T,
-    ) -> T {
-        let mut scan = Scan::new(file, context, self.offset, self.seq).in_steps(CHUNK as u64);
-        scan.reader.buf = std::mem::take(&mut self.buf);
-        scan.reader.start = self.start;
-        let result = read(&mut scan);
-        let Scan { reader: BufferedReader { buf, start, .. }, offset, seq, .. } = scan;
-        *self = Self { offset, seq, buf, start };
-        result
-    }
-}
-
 impl<'a> Scan<'a> {
     /// Starts a scan at `offset`, after the batch with sequence number `seq`.
     pub(crate) fn new(file: &'a dyn File, context: ReadContext, offset: u64, seq: u64) -> Self {
@@ -297,6 +262,11 @@ impl<'a> Scan<'a> {
     pub(crate) fn in_steps(mut self, len: u64) -> Self {
         self.reader.step = usize::try_from(len).ok();
         self
+    }
+
+    /// Exchanges the buffer with that of an earlier or a later scan of the same file.
+    pub(crate) const fn swap_buffer(&mut self, other: &mut Buffer) {
+        std::mem::swap(&mut self.reader.buffer, other);
     }
 
     /// Returns the next step and the batch's bytes. The cursor does not advance past a batch with
@@ -348,7 +318,7 @@ impl<'a> Scan<'a> {
 
     /// Discards the buffered bytes, so that the next step reads the file again.
     pub(crate) fn discard_buffer(&mut self) {
-        self.reader.buf.clear();
+        self.reader.buffer.bytes.clear();
     }
 
     /// Returns whether another State batch must follow. All of them have the sequence number of the
@@ -380,76 +350,44 @@ impl<'a> Scan<'a> {
 
 /// Reads the batch at `offset` and verifies its bodies. Returns `None` if the header is invalid.
 ///
-/// That includes a batch that [fails only its digest](fails_only_digest), because nothing shows which
-/// of its bytes are wrong.
+/// That includes a batch that matches all its CRCs, but not its digest. Some of its sectors then hold
+/// what the file had before, and nothing shows which.
+#[inline]
 pub(crate) fn batch_at(
     reader: &mut BufferedReader<'_>,
     context: &ReadContext,
     offset: u64,
 ) -> io::Result<Option<FoundBatch>> {
-    Ok(match check_batch(reader, context, offset)? {
-        Checked::Batch(at) => Some(at),
-        Checked::InvalidHeader | Checked::WrongDigest => None,
-    })
-}
-
-/// Returns whether the batch at `offset` matches all its CRCs, but not its digest. Some of its
-/// sectors then hold what the file had before, and no CRC shows that one of its payloads is intact.
-pub(crate) fn fails_only_digest(
-    file: &dyn File,
-    context: ReadContext,
-    offset: u64,
-) -> io::Result<bool> {
-    let mut reader = BufferedReader::new(file, context.end);
-    // Read no more than the batch.
-    reader.step = Some(0);
-    let checked = context.has_digests.then(|| check_batch(&mut reader, &context, offset));
-    Ok(matches!(checked.transpose()?, Some(Checked::WrongDigest)))
-}
-
-/// What is at an offset of a segment.
-enum Checked {
-    Batch(FoundBatch),
-    InvalidHeader,
-    WrongDigest,
-}
-
-#[inline(always)]
-fn check_batch(
-    reader: &mut BufferedReader<'_>,
-    context: &ReadContext,
-    offset: u64,
-) -> io::Result<Checked> {
     let Some(header) =
         BatchHeader::peek(reader.get(offset, BATCH_HEADER_LEN)?, context.salt, offset)
     else {
-        return Ok(Checked::InvalidHeader);
+        return Ok(None);
     };
     let len = header.len() as u64;
     let is_too_long = len > context.batch_max
         && len > context.len_max(reader.get(offset + BATCH_HEADER_LEN as u64, 2)?);
     if is_too_long || offset + len > context.end || header.digest != 0 && !context.has_digests {
-        return Ok(Checked::InvalidHeader);
+        return Ok(None);
     }
     // Verify the header CRC first, so that a forged length cannot cause a large read of bodies.
     let sections = reader.get(offset, header.metadata_len())?;
     let plausible = sections.get(BATCH_HEADER_LEN..).is_some_and(|s| header.is_plausible(s));
     if !plausible || !header.is_crc_valid(sections, context.salt, offset) {
-        return Ok(Checked::InvalidHeader);
+        return Ok(None);
     }
     let state = is_state(&sections[BATCH_HEADER_LEN..]);
     let bytes = reader.get(offset, header.len())?;
     if !context.verifies_bodies {
-        return Ok(Checked::Batch(FoundBatch { offset, header, state, bodies: Ok(None) }));
+        return Ok(Some(FoundBatch { offset, header, state, bodies: Ok(None) }));
     }
     let mut bodies = context.format.verify_bodies(context.mode, &header, bytes);
     if bodies.is_ok() && !context.matches_digest(&header, bytes) {
-        return Ok(Checked::WrongDigest);
+        return Ok(None);
     }
     if matches!(bodies, Err(DecodeError::BodyChecksum)) && !context.trusts_crcs(&header, bytes) {
         bodies = Err(DecodeError::AllBodies);
     }
-    Ok(Checked::Batch(FoundBatch { offset, header, state, bodies }))
+    Ok(Some(FoundBatch { offset, header, state, bodies }))
 }
 
 /// Returns the first batch with a valid header at or after `offset`, whatever its sequence number.
@@ -462,14 +400,8 @@ pub(crate) fn next_batch(
         if let Some(at) = batch_at(reader, context, offset)? {
             return Ok(Some(at));
         }
-        offset += 8;
-        // Usually only the padding before a marker has to be skipped.
-        let chunk = reader.get(offset, 4 << 10)?;
-        if chunk.len() < END_MARK_LEN {
-            return Ok(None);
-        }
-        let last = (chunk.len() - END_MARK_LEN) & !7;
-        offset += candidate(chunk, context.salt, offset).unwrap_or(last) as u64;
+        let Some(next) = next_magic(reader, context.salt, offset + 8)? else { return Ok(None) };
+        offset = next;
     }
 }
 
@@ -494,61 +426,48 @@ pub(crate) fn search(
     let mut reader = BufferedReader::new(file, context.end);
     let batches_max = context.end.saturating_sub(from) / BATCH_HEADER_LEN as u64 + 1;
     let mut offset = from.next_multiple_of(8);
-    while offset + END_MARK_LEN as u64 <= context.end {
-        let chunk = reader.get(offset, CHUNK.min(64 << 10))?;
-        if chunk.len() < END_MARK_LEN {
+    while let Some(found) = next_magic(&mut reader, context.salt, offset)? {
+        let batch = batch_at(&mut reader, &context, found)?;
+        let batch = batch.filter(|at| at.header.seq <= seq.saturating_add(batches_max));
+        offset = batch.map_or(found + 8, |at| at.end());
+        let hit = match batch {
+            Some(at) => Some(SearchHit::Batch(at, reader.get(found, at.header.len())?)),
+            None => EndMark::decode(reader.get(found, END_MARK_LEN)?, context.salt, found)
+                .map(SearchHit::EndMark),
+        };
+        if hit.is_some_and(|hit| each(hit).is_break()) {
             break;
-        }
-        match candidate(chunk, context.salt, offset) {
-            None => offset += (chunk.len() - END_MARK_LEN + 8) as u64 & !7,
-            Some(skip) => {
-                offset += skip as u64;
-                match batch_at(&mut reader, &context, offset)? {
-                    Some(at) if at.header.seq <= seq.saturating_add(batches_max) => {
-                        let bytes = reader.get(offset, at.header.len())?;
-                        if each(SearchHit::Batch(at, bytes)).is_break() {
-                            return Ok(());
-                        }
-                        offset = at.end();
-                    }
-                    _ => {
-                        let bytes = reader.get(offset, END_MARK_LEN)?;
-                        let mark = EndMark::decode(bytes, context.salt, offset);
-                        if mark.is_some_and(|mark| each(SearchHit::EndMark(mark)).is_break()) {
-                            return Ok(());
-                        }
-                        offset += 8;
-                    }
-                }
-            }
         }
     }
     Ok(())
 }
 
-/// Returns the first multiple of 8 in `chunk` that holds the magic of a header or an end mark.
-fn candidate(chunk: &[u8], salt: u64, offset: u64) -> Option<usize> {
-    let last = chunk.len() - END_MARK_LEN;
-    (0..=last).step_by(8).find(|&at| {
-        let word = LE::read_u32(&chunk[at..]);
-        let magic = magic_at(salt, offset + at as u64);
-        word == magic || word == !magic
-    })
+/// Returns the next offset, in steps of 8, that holds the magic of a header or an end mark.
+fn next_magic(
+    reader: &mut BufferedReader<'_>,
+    salt: u64,
+    mut offset: u64,
+) -> io::Result<Option<u64>> {
+    loop {
+        let chunk = reader.get(offset, 4 << 10)?;
+        let Some(last) = chunk.len().checked_sub(END_MARK_LEN) else { return Ok(None) };
+        for at in (0..=last).step_by(8) {
+            let (word, magic) = (LE::read_u32(&chunk[at..]), magic_at(salt, offset));
+            if word == magic || word == !magic {
+                return Ok(Some(offset));
+            }
+            offset += 8;
+        }
+    }
 }
 
 /// Returns the offset after the last nonzero byte in `from..end`, or `from` if all bytes are zero.
 pub(crate) fn content_end(file: &dyn File, from: u64, end: u64) -> io::Result<u64> {
-    let mut reader = BufferedReader::new(file, end);
-    let mut offset = from;
-    let mut content = from;
-    while offset < end {
-        let bytes = reader.get(offset, CHUNK)?;
-        if bytes.is_empty() {
-            break;
-        }
+    let mut reader = BufferedReader { step: Some(FIRST_CHUNK), ..BufferedReader::new(file, end) };
+    let (mut offset, mut content) = (from, from);
+    while let bytes @ [_, ..] = reader.get(offset, FIRST_CHUNK)? {
         if !is_zero(bytes) {
-            let last = bytes.iter().rposition(|&byte| byte != 0).unwrap_or(0);
-            content = offset + last as u64 + 1;
+            content = offset + bytes.iter().rposition(|&byte| byte != 0).unwrap_or(0) as u64 + 1;
         }
         offset += bytes.len() as u64;
     }

@@ -20,7 +20,7 @@ use std::{
 
 use crate::{
     batch::{BatchHeader, PAGE},
-    fs::{SECTOR, lock_unpoisoned as lock, read_full},
+    fs::{SECTOR, lock_unpoisoned as lock, read_full, sectors::FailedRead},
     segment::{Segment, whole_batch::WholeBatch},
 };
 
@@ -199,10 +199,10 @@ impl Segment {
             read_full(&self.contents(), &mut [0; 1], bad_sector)?;
         }
         let batch = WholeBatch::read_rest(&self.contents(), context, offset, header)?;
-        if let Some((at, error)) = batch.bad_sector {
+        if let Some(FailedRead { range: Range { start: at, .. }, source }) = batch.bad_sector {
             debug_assert!(at == offset || at.is_multiple_of(SECTOR), "a sector starts at {at}");
             self.verified.bad_sector.store(at, Relaxed);
-            return Err(error);
+            return Err(source);
         }
         if !header.is_crc_valid(&batch.bytes, context.salt, offset) {
             return Ok(false);

@@ -41,7 +41,7 @@ use crate::{
         flipped::Correction,
         header::BATCHES_OFFSET,
         length::{LengthCheck, LengthVerdict},
-        scan::{FoundBatch, ReadContext, Scan, ScanEnd, ScanStep, fails_only_digest},
+        scan::{FoundBatch, ReadContext, Scan, ScanEnd, ScanStep},
         verdict::{Row, Verdict},
     },
 };
@@ -512,7 +512,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Determines why there is no valid batch header at the given offset.
     fn diagnose_header(&self, offset: u64) -> Result<GapCause> {
-        let ReadContext { salt, end, .. } = self.context;
+        let ReadContext { salt, end, format, mode, .. } = self.context;
         let start = self.segment.read(offset, BATCH_HEADER_LEN + SECTION_HEADER_LEN)?;
         let (raw, sections) = start.split_at(BATCH_HEADER_LEN.min(start.len()));
         if is_zero(raw) {
@@ -525,15 +525,17 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         if len > self.context.len_max(sections) || len > end.saturating_sub(offset) {
             return Ok(GapCause::Length(len));
         }
-        let file = &*self.segment.file;
-        if fails_only_digest(file, self.context, offset).map_err(|e| self.segment.io(e))? {
-            return Ok(GapCause::Digest);
-        }
         let metadata = self.segment.read(offset, header.metadata_len())?;
-        Ok(match header.checksums(&metadata, salt, offset) {
-            Some((stored, computed)) if stored != computed => GapCause::Checksum(stored, computed),
-            _ => GapCause::Numbers,
-        })
+        if let Some((stored, computed)) = header.checksums(&metadata, salt, offset)
+            && stored != computed
+        {
+            return Ok(GapCause::Checksum(stored, computed));
+        }
+        let bytes = self.segment.read(offset, header.len())?;
+        let fails_only_digest = header.is_plausible(sections)
+            && format.verify_bodies(mode, &header, &bytes).is_ok()
+            && !self.context.matches_digest(&header, &bytes);
+        Ok(if fails_only_digest { GapCause::Digest } else { GapCause::Numbers })
     }
 }
 

@@ -18,7 +18,8 @@ use crate::{
     },
     entry::{Entry, EntryId, Index},
     envelope::PlainChecksum,
-    fs::{File, SECTOR, disk::is_unreadable, read_full},
+    fs::sectors::{FailedRead, part_of, read_around},
+    fs::{File, disk::is_unreadable, read_full},
     segment::scan::ReadContext,
 };
 
@@ -32,8 +33,8 @@ pub(crate) struct WholeBatch {
     pub(crate) header: BatchHeader,
     /// Has zeros for whatever is unreadable or beyond the end of the file.
     pub(crate) bytes: Vec<u8>,
-    /// The first unreadable offset, and its error.
-    pub(crate) bad_sector: Option<(u64, io::Error)>,
+    /// The first unreadable range.
+    pub(crate) bad_sector: Option<FailedRead>,
 }
 
 /// What the sections say about a payload.
@@ -80,7 +81,7 @@ impl WholeBatch {
         let mut bytes = vec![0; header.len()];
         let bad_sector = match read_full(file, &mut bytes, offset) {
             Ok(_) => None,
-            Err(e) if is_unreadable(&e) => read_sectors(file, &mut bytes, offset)?,
+            Err(e) if is_unreadable(&e) => read_readable(file, &mut bytes, offset)?,
             Err(e) => return Err(e),
         };
         Ok(Self { context, offset, header, bytes, bad_sector })
@@ -167,26 +168,13 @@ impl WholeBatch {
     }
 }
 
-/// Reads `bytes` at `offset` one sector at a time. Returns the first unreadable offset and its error.
-fn read_sectors(
+/// Fills `bytes` from `offset`, with zeros for unreadable sectors. Returns the first of those.
+pub(crate) fn read_readable(
     file: &dyn File,
-    mut bytes: &mut [u8],
-    mut offset: u64,
-) -> io::Result<Option<(u64, io::Error)>> {
-    let mut first_bad = None;
-    while !bytes.is_empty() {
-        let len = usize::try_from(SECTOR - offset % SECTOR).unwrap_or(usize::MAX).min(bytes.len());
-        let (sector, rest) = bytes.split_at_mut(len);
-        match read_full(file, sector, offset) {
-            Ok(_) => {}
-            Err(e) if is_unreadable(&e) => {
-                sector.fill(0);
-                first_bad.get_or_insert((offset, e));
-            }
-            Err(e) => return Err(e),
-        }
-        bytes = rest;
-        offset += len as u64;
-    }
-    Ok(first_bad)
+    bytes: &mut [u8],
+    offset: u64,
+) -> io::Result<Option<FailedRead>> {
+    let failed = read_around(file, bytes, offset)?;
+    failed.iter().for_each(|it| part_of(bytes, offset, &it.range).fill(0));
+    Ok(failed.into_iter().next())
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::{
-    batch::stored::StoredEntry,
     entry::{Entry, Index},
     error::{Error, InvalidBatch, Result, unless_lost},
     group::Version,
@@ -34,11 +33,7 @@ impl PublishedLog {
         let mut batches: BTreeMap<(SegmentId, u64), (&Segment, Vec<&Entry>)> = BTreeMap::new();
         for &copy in copies {
             let index = copy.id.index;
-            let segment = match version.index.refill_location(index) {
-                Some((segment, _)) => segment,
-                None => self.locate(&version, index)?.segment,
-            };
-            if segment.header.has_digests {
+            if self.start_of_search(&version, index)?.0.header.has_digests {
                 let found = unless_lost(self.find_payload(&version, index))?;
                 let (segment, payload) = found.ok_or_else(|| unconfirmed(copy))?;
                 let batch = batches.entry((segment.id(), payload.batch));
@@ -75,10 +70,9 @@ impl PublishedLog {
             }
         }
         known.extend(copies.iter().map(|copy| (copy.id.index, copy.payload.clone())));
-        let mut decoder = self.shared.codec.decoder();
-        let decode = |StoredEntry { entry: Entry { id, payload }, checksum }| {
-            Some((id.index, decoder.entry(self.log_id, id, &payload, Some(checksum)).ok()?))
-        };
+        let mut decoder = None;
+        let decode =
+            |stored| self.try_decode(stored, &mut decoder).map(|it| (it.id.index, it.payload));
         Ok(batch.original_entries(self.number, &known).into_iter().filter_map(decode).collect())
     }
 }

@@ -7,6 +7,7 @@ use std::{
 
 use super::{FaultCause, FaultRecord, PayloadSource};
 use crate::{
+    batch::packed::LastBlock,
     batch::stored::{Lost, StoredEntry},
     clients::openraft::OpenraftSlots,
     entry::{Entry, FaultyEntry, Index},
@@ -133,7 +134,7 @@ impl PublishedLog {
     ) -> Result<StoredEntry> {
         if matches!(e, Error::Io { .. })
             && let Ok((segment, payload)) = self.find_payload(version, index)
-            && let Ok(entry) = self.read_payload(segment, payload)
+            && let Ok(entry) = self.read_payload(segment, &payload, None, &mut LastBlock::default())
         {
             return Ok(entry);
         }
@@ -227,9 +228,8 @@ impl PublishedLog {
             let cause = if is_mismatch { FaultCause::Checksum } else { FaultCause::Unverified };
             return (cause, Some(payload.checksum));
         }
-        let is_refilled = version.index.refill_location(index).is_some();
-        let location = self.locate(version, index).ok().filter(|_| !is_refilled);
-        match location.and_then(|location| self.find_abandoned(&location, index)) {
+
+        match self.find_abandoned(version, index) {
             Some(lost) => (FaultCause::Abandoned, lost.checksum),
             None => (FaultCause::Unverified, None),
         }
@@ -238,17 +238,18 @@ impl PublishedLog {
     /// Returns false if the batch at `offset` is known to hold no abandoned entry of any group.
     pub(crate) fn may_hold_abandoned(&self, segment: &Segment, offset: u32) -> bool {
         let region = self.read_sections(segment, offset.into()).ok();
-        region.and_then(|region| region.has_lost(offset.into())).unwrap_or(true)
+        region.and_then(|it| Some(it.lost_entries(offset.into())?.count())) != Some(0)
     }
 
     /// Returns what a rewrite recorded about `index` when it abandoned the payload.
-    fn find_abandoned(&self, location: &RowLocation<'_>, index: Index) -> Option<Lost> {
-        if !location.is_rewritten {
-            return None;
-        }
-        let segment = location.segment;
-        let offset = u64::from(location.row.offset);
-        self.read_sections(segment, offset).ok()?.find_lost(offset, index)
+    fn find_abandoned(&self, version: &Version, index: Index) -> Option<Lost> {
+        let is_refilled = version.index.refill_location(index).is_some();
+        let location =
+            self.locate(version, index).ok().filter(|it| it.is_rewritten && !is_refilled)?;
+        let offset = location.row.offset.into();
+        let region = self.read_sections(location.segment, offset).ok()?;
+        let found = region.lost_entries(offset)?.find(|it| (it.0, it.1) == (self.number, index));
+        found.map(|(.., lost)| lost)
     }
 }
 
@@ -280,11 +281,10 @@ fn is_refilled(version: &Version, faulty: &FaultRecord) -> bool {
 
 /// Returns the location of the live copy of `index`.
 fn source_of(version: &Version, index: Index) -> Option<PayloadSource> {
-    if let Some((segment, offset)) = version.index.refill_location(index) {
-        return Some(PayloadSource { segment: segment.id(), offset, refill: true });
-    }
-    let location = version.index.find(index, version.state.next).ok()??;
-    let segment = location.segment.id();
-    let offset = location.row.offset;
-    Some(PayloadSource { segment, offset, refill: false })
+    let refill = version.index.refill_location(index);
+    let row = || {
+        version.index.find(index, version.state.next).ok()?.map(|it| (it.segment, it.row.offset))
+    };
+    let (segment, offset) = refill.or_else(row)?;
+    Some(PayloadSource { segment: segment.id(), offset, refill: refill.is_some() })
 }

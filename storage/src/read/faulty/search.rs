@@ -7,21 +7,21 @@
 use std::{ops::Range, sync::Arc};
 
 use crate::{
-    batch::{Payloads, stored::StoredEntry},
+    batch::Payloads,
     entry::Index,
-    envelope::{Decoder, Mode},
     error::Error,
     group::{
         Version,
         index::{ROW_BYTES, extent::LiveExtent},
     },
     layout::SegmentId,
+    read::decode::LazyDecoder,
     read::{
         LogReader,
         published::PublishedLog,
         runs::{RunScan, SectionRun},
     },
-    segment::{Segment, header::BATCHES_OFFSET, scan::SuspendedScan},
+    segment::Segment,
 };
 
 /// The result of scanning a sealed segment for its live entries, whether they were appended,
@@ -50,27 +50,21 @@ impl<'a> Search<'a> {
         let mut visit = |runs: &[SectionRun<'_>], payloads: &mut Payloads<'_>| {
             for run in runs {
                 if let Ok(at) = logs.binary_search_by_key(&run.number, |log| log.number) {
-                    let decoder = decoder.get_or_insert_with(|| logs[at].shared.codec.decoder());
-                    groups[at].add(run, payloads, decoder);
+                    groups[at].add(run, payloads, &mut decoder);
                 }
             }
         };
         // All batches of a row start within `ROW_BYTES`.
         let start = checked_len.saturating_sub(ROW_BYTES.into());
-        let mut scan = match start {
-            ..=BATCHES_OFFSET => RunScan::Start,
-            _ => RunScan::At(SuspendedScan::near(start)),
-        };
-        let mut has_gap = false;
+        let mut scan = RunScan::near(start);
         // After a shortage, the remaining entries get ordinary reads.
-        while let Ok(Some(offset)) = scan.next_batch_or_gap(segment, &mut has_gap, &mut visit) {
+        while let Ok(Some(offset)) = scan.next_batch(segment, &mut visit) {
             if !keep_going(offset) {
                 groups.clear();
                 break;
             }
         }
-        has_gap |= !matches!(scan, RunScan::End);
-        Self { segment: segment.id(), groups, start, has_gap }
+        Self { segment: segment.id(), groups, start, has_gap: scan.has_gap || !scan.is_done }
     }
 
     /// Reads the entries that the scan has not verified, and yields the error of each that fails.
@@ -118,21 +112,19 @@ impl<'a> Verified<'a> {
         Self { log, ranges: Vec::new(), extent: LiveExtent::default() }
     }
 
-    fn add(&mut self, run: &SectionRun<'_>, payloads: &mut Payloads<'_>, decoder: &mut Decoder) {
+    fn add(
+        &mut self,
+        run: &SectionRun<'_>,
+        payloads: &mut Payloads<'_>,
+        decoder: &mut LazyDecoder,
+    ) {
         let log = self.log;
         let version = log.version();
-        let mut is_valid = |StoredEntry { entry, checksum }| {
-            log.mode == Mode::Plain
-                || decoder.entry(log.log_id, entry.id, &entry.payload, Some(checksum)).is_ok()
-        };
+
         let first = run.indexes.start.max(version.state.first);
         for index in first..run.indexes.end.min(version.state.next) {
-            if !self.extent.indexes.contains(&index) {
-                // After an error, the entries get ordinary reads, which report it.
-                let all = || LiveExtent { indexes: 0..Index::MAX, ..LiveExtent::default() };
-                self.extent = log.extent(&version, index).unwrap_or_else(|_| all());
-            }
-            if run.is_in(&self.extent) && run.read(index, payloads).is_some_and(&mut is_valid) {
+            let stored = run.read_live((log, &version), &mut self.extent, index, payloads);
+            if stored.and_then(|stored| log.try_decode(stored, decoder)).is_some() {
                 match self.ranges.last_mut() {
                     Some(last) if last.end == index => last.end += 1,
                     _ => self.ranges.push(index..index + 1),

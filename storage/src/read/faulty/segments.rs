@@ -5,21 +5,14 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use crate::layout::SegmentId;
 
 /// The damaged segments of a directory.
 #[derive(Debug, Default)]
-pub(crate) struct DamagedSegments {
-    /// Whether anything was ever recorded. Lets the common case skip the lock.
-    any: AtomicBool,
-    sets: Mutex<SegmentSets>,
-}
+pub(crate) struct DamagedSegments(Mutex<SegmentSets>);
 
 #[derive(Debug, Default)]
 struct SegmentSets {
@@ -35,7 +28,6 @@ impl DamagedSegments {
     /// Records that the segment holds a faulty entry.
     pub(crate) fn insert(&self, segment: SegmentId) {
         self.sets().damaged.insert(segment);
-        self.any.store(true, Ordering::Release);
     }
 
     /// Records that a damaged segment needs its index file, because a scan may stop at or near its
@@ -46,9 +38,6 @@ impl DamagedSegments {
 
     /// Returns the segments that need a flagged index file before any refill, in order.
     pub(crate) fn urgent(&self) -> Vec<SegmentId> {
-        if !self.any.load(Ordering::Acquire) {
-            return Vec::new();
-        }
         let sets = self.sets();
         sets.urgent.difference(&sets.flagged).copied().collect()
     }
@@ -66,7 +55,6 @@ impl DamagedSegments {
     pub(crate) fn set_flagged(&self, segment: SegmentId, is_flagged: bool) {
         if is_flagged {
             self.sets().flagged.insert(segment);
-            self.any.store(true, Ordering::Release);
         } else {
             self.sets().flagged.remove(&segment);
         }
@@ -74,9 +62,6 @@ impl DamagedSegments {
 
     /// Returns the segments whose damage flag must be set or cleared, in order.
     pub(crate) fn outdated_flags(&self) -> Vec<SegmentId> {
-        if !self.any.load(Ordering::Acquire) {
-            return Vec::new();
-        }
         let sets = self.sets();
         sets.damaged.symmetric_difference(&sets.flagged).copied().collect()
     }
@@ -90,6 +75,6 @@ impl DamagedSegments {
     }
 
     fn sets(&self) -> MutexGuard<'_, SegmentSets> {
-        self.sets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -104,7 +104,7 @@ fn a_window_starts_where_the_last_one_ended() {
     let (_, groups, segment) = write_segment(6);
     let mut position = WindowScan::default();
     let mut count = 0;
-    while !matches!(position.scan, RunScan::End) {
+    while !position.scan.is_done {
         let is_first = std::cell::Cell::new(true);
         let window = position
             .next_window(&segment, &groups.engine.wal().logs(), 1, || is_first.take())

@@ -237,7 +237,7 @@ fn a_replay_matches_the_reads_of_its_versions_while_a_writer_runs() {
                     let reader = LogReader { published: Arc::clone(&group.log) };
                     let indexes = group.version.state.first..u64::MAX;
                     let all = reader.entries_of(group.version.clone(), indexes, !0);
-                    std::iter::repeat(group.key).zip(all.with_all_headers())
+                    std::iter::repeat(group.log.key).zip(all.with_all_headers())
                 };
                 assert!(collect(replay.groups.iter().flat_map(read)) == collect(replay));
             }
@@ -265,41 +265,13 @@ fn a_replay_reads_in_large_steps_and_opens_no_index_file() {
 fn a_lone_entry_of_a_short_batch_takes_one_read() {
     for compresses in [false, cfg!(feature = "compression")] {
         let store = Store::interleaved(compresses);
-        // After the first eight groups, the others share a page of each index file.
+        // After the first group, the others share a page of each index file.
         assert_eq!(store.count(Call::Open, || store.check_reads()), 2 * 9);
         for reader in (0..GROUP_COUNT).map(|key| store.reader(key)) {
-            reader.published.shared.neighbors.clear();
             let read_all = || assert_eq!(reader.entries(1..41, u64::MAX).flatten().count(), 40);
             assert_eq!(store.count(Call::Read, read_all), 40);
             assert_eq!(store.count(Call::Read, || _ = reader.at(30).unwrap()), 1);
         }
-    }
-}
-
-#[test]
-#[cfg(feature = "compression")]
-fn groups_that_are_read_in_turn_share_reads_as_far_as_their_neighbors_fit_in_memory() {
-    let mut store = Store::interleaved(true);
-    let alone = 40 * GROUP_COUNT;
-    for (memory, releases, reads) in [
-        (1 << 20, 1, 1..alone / 3),
-        (80 << 10, 1, alone / 2..alone * 3 / 4),
-        (1 << 20, 2, alone..2 * alone),
-    ] {
-        store.fs = store.fs.kill_image();
-        let options = options(true).unsynced_max(memory);
-        store.groups = Groups::open_on(Arc::new(store.fs.clone()), options).unwrap().0;
-        let count = store.count(Call::Read, || {
-            for (&key, expected) in &store.model {
-                let reader = store.reader(key);
-                assert!(reader.entries(1..41, u64::MAX).map(Result::unwrap).eq(expected.clone()));
-                if key % 5 == 1 || releases > 1 {
-                    (0..releases)
-                        .for_each(|_| reader.published.shared.neighbors.release_if_unused());
-                }
-            }
-        });
-        assert!(reads.contains(&count), "{count} reads with {memory} bytes");
     }
 }
 

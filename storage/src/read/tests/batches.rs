@@ -180,7 +180,7 @@ fn a_search_continues_at_the_first_batch_that_its_read_did_not_cover() {
     assert_eq!(location.row.first, 1, "the batches share a row");
     let lens = fetch::ReadLens { first: 200, later: 1000 };
     let before = fs.count(Call::Read);
-    let found = published.on_disk(&location, lens, 2, |_, run| run.run.first.index);
+    let found = published.on_disk(&location, lens, 2).map(|(_, run)| run.first.index);
     assert_eq!(found.unwrap(), 2);
     assert_eq!(fs.count(Call::Read) - before, 2);
 }

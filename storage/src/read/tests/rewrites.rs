@@ -1,8 +1,9 @@
+//! Rewrites of many interleaved groups, which scan their segment.
+
 use std::sync::Arc;
 
 use hardlog_effort::payloads::Payloads;
 
-use super::ScannedEntries;
 use crate::{
     Batch, Entry, Groups, Log, Options,
     fs::{
@@ -13,8 +14,6 @@ use crate::{
 };
 
 const GROUPS: u64 = 40;
-/// Room for the entries of only some of the groups.
-const MEMORY_MAX: usize = 48 << 10;
 
 fn create() -> (SimFs, Groups, Vec<Log>) {
     let fs = SimFs::new(1);
@@ -78,12 +77,12 @@ fn a_rewrite_of_interleaved_groups_needs_fewer_reads_than_entries() {
 
 #[test]
 fn an_entry_that_was_replaced_in_the_same_term_is_never_returned() {
-    let (_, groups, mut logs) = create();
+    let (fs, groups, mut logs) = create();
     let mut rng = Rng::new(2);
     let id = write(&groups, &mut logs, 12, |batch, next| {
         batch.append([entry(next, &mut rng)]);
         match rng.below(6) {
-            // Replace the entry in its own batch, by a run that is short or too long to collect.
+            // Replace the entry in its own batch, by a run that is short or long.
             0 => batch.trim_tail(next).append([entry(next, &mut rng)]),
             1 => batch.trim_tail(next).append((next..next + 17).map(|i| entry(i, &mut rng))),
             2 if next > 1 => {
@@ -93,27 +92,15 @@ fn an_entry_that_was_replaced_in_the_same_term_is_never_returned() {
             _ => batch,
         };
     });
-    let wal = groups.engine.wal();
-    let segment = wal.sealed_segments().into_iter().find(|segment| segment.id() == id).unwrap();
-    let scanned = ScannedEntries::scan(&segment, &wal.logs(), MEMORY_MAX, || true);
-    // These replacements follow the scan.
-    for log in &mut logs[..5] {
+    // These replacements are in the next segment.
+    for log in &mut logs[35..] {
         let last = log.next_log_index() - 1;
         log.write(Batch::new().trim_tail(last).append([entry(last, &mut rng)])).unwrap();
     }
-    let mut collected = 0;
-    for (log, entries) in logs.iter().zip(contents(&logs)) {
-        let published = log.reader().published;
-        for entry in entries {
-            if let Some(stored) = scanned.get(&published, &published.version(), entry.id.index) {
-                assert_eq!(stored.entry, entry);
-                collected += 1;
-            }
-        }
-    }
-    assert!(collected > 50, "{collected}");
-    assert!(scanned.memory_use <= MEMORY_MAX);
-    assert!(scanned.reaches(id, 1) && !scanned.reaches(id, 40));
+    let before = contents(&logs);
+    rewrite(&fs, &groups, id);
+    assert!(groups.list().iter().all(|group| group.oldest != Some(id)));
+    assert_eq!(contents(&logs), before);
 }
 
 #[test]
