@@ -429,9 +429,7 @@ struct FieldReader<'a, const IS_COMPACT: bool> {
 impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
     #[inline(always)]
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (front, rest) = self.content.split_at_checked(len)?;
-        self.content = rest;
-        Some(front)
+        self.content.split_off(..len)
     }
 
     #[inline(always)]

@@ -82,7 +82,7 @@ impl LoneEntry {
 
     /// Returns the CRC of the payload, if `extent` is where it was stored.
     #[inline]
-    pub(crate) fn crc_at(self, extent: &Extent) -> u32 {
+    fn crc_at(self, extent: &Extent) -> u32 {
         if self.has_blocks() { self.crc ^ extent.digest() } else { self.crc }
     }
 
@@ -102,7 +102,7 @@ impl LoneEntry {
     }
 
     /// Returns how many bytes at the start of a batch with blocks locate the payload's block.
-    pub(crate) const fn prefix_len(self) -> usize {
+    const fn prefix_len(self) -> usize {
         // Any two adjacent blocks together exceed the usual length of one.
         let row_count = 2 * (self.plain().start / BLOCK_LEN + 1);
         BATCH_HEADER_LEN + PACKED_PREFIX_LEN + row_count * BLOCK_ROW_LEN

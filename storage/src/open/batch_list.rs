@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::{
+    batch::PAGE,
     batch::{
         block_start,
         change::Change,
@@ -14,6 +15,7 @@ use crate::{
         state::LogState,
     },
     entry::Index,
+    segment::header::SegmentHeader,
 };
 
 /// A batch or marker of a segment, without its payloads.
@@ -37,6 +39,24 @@ pub(crate) struct BatchList {
     pub(crate) totals: Totals,
     /// The position of the placeholder for the last gap.
     last_gap: usize,
+    /// The highest sequence number that any valid batch header records as durable, including headers
+    /// past the end of valid data.
+    pub(crate) durable: u64,
+    /// The offset at which to look for records to release.
+    release_at: u64,
+}
+
+/// The records that a scan does not release.
+#[derive(Clone, Copy)]
+pub(crate) struct Keep {
+    /// All of them, while the batches total at most this many bytes.
+    pub(crate) len_max: u64,
+    /// The unproven ones, for a successor on a file system with blocks of this size.
+    pub(crate) block: Option<u64>,
+}
+
+impl Keep {
+    pub(crate) const NOTHING: Self = Self { len_max: 0, block: None };
 }
 
 /// What an open needs to know about all batches, including the released ones.
@@ -83,23 +103,43 @@ impl BatchList {
         self.released_count + self.kept.len()
     }
 
+    /// Returns how many records to release, if it is time for that. The data so far ends at `end`.
+    #[inline]
+    pub(super) fn releasable_count(
+        &self,
+        header: &SegmentHeader,
+        end: u64,
+        keep: Keep,
+    ) -> Option<usize> {
+        let sealable = |block| self.last_sealable(header, end, block, |_| true);
+        let is_due = end >= self.release_at && self.totals.len > keep.len_max;
+        is_due.then(|| keep.block.map_or(self.len() - 1, sealable) - self.released_count)
+    }
+
     /// Drops the first `count` of the kept records.
-    pub(crate) fn release(&mut self, count: usize) {
+    pub(super) fn release(&mut self, count: usize, end: u64) {
         self.kept.drain(..count);
         self.released_count += count;
+        // A search takes time in proportion to the kept records.
+        self.release_at = end + (end.saturating_sub(self.kept[0].end) / 4).max(4 * PAGE);
     }
 
     /// Returns the position of the last record that ends before the block in which the writes after
     /// the last proven record start. The data ends at `end`. More records never lower it.
     ///
-    /// `has_written_padding` says whether the write of a marker began at the given end of a record.
-    pub(crate) fn last_sealable(
+    /// `has_tag` says whether a marker's tag follows the given end of a record.
+    pub(super) fn last_sealable(
         &self,
-        is_proven: impl Fn(&BatchRecord) -> bool,
-        has_written_padding: impl Fn(u64) -> bool,
+        header: &SegmentHeader,
         end: u64,
         block: u64,
+        has_tag: impl Fn(u64) -> bool,
     ) -> usize {
+        let is_proven = |item: &BatchRecord| {
+            item.end <= header.initial_synced_len || (item.seq <= self.durable && !item.marker)
+        };
+        // Whether the write of a marker began at the end of a record.
+        let has_written_padding = |end| header.recycled || header.guards_end && has_tag(end);
         let proven = self.kept.iter().rposition(is_proven).unwrap_or(0);
         let start_of = |next: &BatchRecord| match self.kept[proven].end {
             end if end < next.offset && has_written_padding(end) => end,

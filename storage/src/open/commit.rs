@@ -33,21 +33,22 @@ use crate::{
     write::Wal,
 };
 
-/// Unlinks the log's own files in `tmp/`, except those for whose name and length `keep` returns
-/// true. Returns the removed paths.
-pub(super) fn clean_tmp(
+/// Unlinks the log's own temporary files in `dir`, except those for whose name and length `keep`
+/// returns true. Returns the removed paths. No snapshot may be being written.
+pub(crate) fn remove_temporary(
     fs: &dyn Fs,
+    dir: Dir,
     mut keep: impl FnMut(&str, u64) -> bool,
 ) -> Result<Vec<String>> {
     let mut removed = Vec::new();
-    for DirEntry { name, kind, len } in list(fs, Dir::Tmp)? {
-        let is_own = kind != Kind::Directory && classify(Dir::Tmp, &name) == Classified::Temporary;
+    for DirEntry { name, kind, len } in list(fs, dir)? {
+        let is_own = kind != Kind::Directory && classify(dir, &name) == Classified::Temporary;
         if !is_own || (kind == Kind::File && keep(&name, len)) {
             continue;
         }
         // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
-        match fs.unlink(Dir::Tmp, &name) {
-            Ok(()) => removed.push(format!("tmp/{name}")),
+        match fs.unlink(dir, &name) {
+            Ok(()) => removed.push(format!("{}/{name}", dir.name())),
             // Not fatal: code that needs this name removes the file itself and reports a failure.
             Err(e) => tracing::warn!(name, error = %e, "failed to delete a temporary file"),
         }
@@ -227,8 +228,12 @@ impl<'a> Committer<'a> {
             }
             is_ballast || is_preallocated || name == BACKUP_MARKER
         };
-        self.removed.extend(clean_tmp(&*self.wal.fs, keep)?);
-        self.removed.extend(self.wal.snapshots.remove_unfinished());
+        self.removed.extend(remove_temporary(&*self.wal.fs, Dir::Tmp, keep)?);
+        if !self.found.temporary.is_empty() {
+            // After a failure, `remove_leftovers` queues the unfinished snapshots.
+            let removed = remove_temporary(&*self.wal.fs, Dir::Snapshots, |_, _| false);
+            self.removed.extend(removed.unwrap_or_default());
+        }
         if !self.wal.options.test_switches.omitted_sync.is(SyncPoint::FoundNames) {
             // DURABILITY: the listed directory entries may exist only in the page cache, but the
             // successor will record their files as durable. Also, a preallocated file in `tmp/` may

@@ -100,12 +100,8 @@ impl<'a> Damage<'a> {
     /// `Corrupt` if there is such an entry under `OnDamage::Refuse`.
     pub(super) fn suspects(&self, chain: &Chain, on_damage: OnDamage) -> Result<Suspects> {
         let with = |is_wanted: fn(IndexUse) -> bool| -> Vec<_> {
-            chain
-                .segments
-                .iter()
-                .filter(|it| is_wanted(it.index))
-                .map(|it| it.segment.id())
-                .collect()
+            let wanted = chain.segments.iter().filter(|it| is_wanted(it.index));
+            wanted.map(|it| it.segment.id()).collect()
         };
         let mut found = Suspects {
             entries: Vec::new(),
@@ -206,17 +202,12 @@ impl ReplayState {
     pub(super) fn check_group0(&self, fs: &dyn Fs) -> Result<()> {
         let Some(corruption) = self.corrupt_groups.get(&0) else { return Ok(()) };
         if corruption.reason == Reason::MissingSnapshot {
-            return Err(self.missing_snapshot(fs));
+            let id = self.group0().mark.unwrap_or_default().id;
+            let path = fs.file_path(Dir::Snapshots, &snapshot_name(id.index, id.term));
+            return Err(Error::corrupt(path, 0, corruption.reason, Evidence::Marked));
         }
         let path = segment_path(fs, corruption.segment);
         Err(Error::corrupt(path, corruption.offset, corruption.reason, Evidence::Noted))
-    }
-
-    /// Returns the error for a missing marked snapshot of group 0.
-    fn missing_snapshot(&self, fs: &dyn Fs) -> Error {
-        let id = self.group0().mark.unwrap_or_default().id;
-        let path = fs.file_path(Dir::Snapshots, &snapshot_name(id.index, id.term));
-        Error::corrupt(&path, 0, Reason::MissingSnapshot, Evidence::Marked)
     }
 
     /// Returns the groups whose corruption the next State will be the first to record.

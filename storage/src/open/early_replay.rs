@@ -7,10 +7,10 @@
 
 use super::{
     batch_list::BatchRecord,
-    outline::{Condition, Keep, SegmentOutline, read_segment},
+    outline::{Condition, SegmentOutline, read_segment},
     replay::ReplayState,
 };
-use crate::{error::Result, segment::file::SegmentFile};
+use crate::{error::Result, open::batch_list::Keep, segment::file::SegmentFile};
 
 /// Like [`read_segment`], and also returns the logs after the released records, if there are any
 /// and no change is lost. `begin` receives the outline so far, and returns the logs before them.

@@ -33,7 +33,7 @@ mod tail;
 pub(crate) mod truncated_snapshots;
 mod unmarked_snapshots;
 
-pub(crate) use self::faulty::read_uncommitted;
+pub(crate) use self::{commit::remove_temporary, faulty::read_uncommitted};
 
 use std::{any::Any, collections::BTreeSet, sync::Arc, time::Instant};
 
@@ -50,13 +50,14 @@ use crate::{
     hard_state::data_loss::DataLoss,
     layout::SegmentId,
     metrics,
+    open::batch_list::Keep,
     open::{
         batch_list::{BatchRecord, Totals},
-        commit::{clean_tmp, commit},
+        commit::commit,
         damage::Damage,
         early_replay::read_and_replay,
         faulty::Suspects,
-        outline::{Condition, Keep, SegmentOutline},
+        outline::{Condition, SegmentOutline},
         replay::ReplayState,
         report::RecoveryReport,
         sealed::{Chain, ChainSegment, load_chain},
@@ -99,7 +100,8 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     if let Some(found) = occupied(&*fs)? {
         return Err(Error::Exists { path: root, found });
     }
-    clean_tmp(&*fs, |_, _| false)?;
+    remove_temporary(&*fs, Dir::Tmp, |_, _| false)?;
+    remove_temporary(&*fs, Dir::Snapshots, |_, _| false)?;
     let foreign = Inventory::of(&*fs, LockState::Free, &[Dir::Root])?.foreign;
     if !foreign.is_empty() {
         tracing::warn!(dir = %root.display(), files = ?foreign, "creating a log beside other files");

@@ -2,6 +2,9 @@
 //!
 //! The scan uses `segment::walk`, and passes on what is needed to index the batches. It only notes
 //! that there is damage. The caller then asks `assess` what that means.
+//!
+//! [`read_segment`] builds the outline from the events of the walk. Which of its records stay in
+//! memory, and where the segment can be sealed, is decided in `batch_list`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,14 +13,14 @@ use std::{
 
 use crate::{
     batch::{
-        Class, PAGE, SlotId,
+        Class, SlotId,
         change::Change,
         groups::{
             GroupNumber,
             changes::GroupChanges,
             corruption::CorruptGroups,
             hard_states::{LatestHardStates, LiveGroup},
-            rows::{DecodedState, StateRow},
+            rows::StateRow,
         },
         hard_state::GroupHardState,
         state::LogState,
@@ -25,12 +28,12 @@ use crate::{
     entry::Index,
     error::{Reason, Result},
     layout::SegmentId,
-    open::batch_list::{BatchList, BatchRecord},
+    open::batch_list::{BatchList, BatchRecord, Keep},
     segment::{
         file::SegmentFile,
-        header::{BATCHES_OFFSET, SegmentHeader},
+        header::BATCHES_OFFSET,
         scan::FoundBatch,
-        walk::{BadBody, Gap, WalkChecks, WalkEnd, WalkEvent},
+        walk::{BadBody, WalkChecks, WalkEnd, WalkEvent},
     },
 };
 
@@ -42,9 +45,7 @@ pub(crate) struct SegmentOutline {
     /// The segment's State, batches, markers and gaps, in file order.
     pub(crate) batches: BatchList,
     pub(crate) ending: WalkEnd,
-    /// Highest sequence number that any valid batch header records as durable, including headers
-    /// past the end of valid data.
-    pub(crate) durable: u64,
+
     pub(crate) hard_states: LatestHardStates,
     /// The worst damage that the scan met.
     pub(crate) condition: Condition,
@@ -54,6 +55,8 @@ pub(crate) struct SegmentOutline {
     pub(super) last_replacement: usize,
     /// The slots whose corrupt value the records omit, until an `Ordered` value replaces it.
     omitted_slots: BTreeSet<SlotId>,
+    /// Whether State has been added to `batches`.
+    has_state: bool,
     /// Corrupt groups in addition to those marked in their State rows.
     corrupt_groups: CorruptGroups,
 }
@@ -126,21 +129,8 @@ impl SegmentOutline {
     /// record. See "Succession" in docs/format.md.
     pub(crate) fn last_sealable(&self, segment: &SegmentFile, block: u64) -> usize {
         // After a read error, assuming a tag only copies more.
-        self.last_sealable_if(&segment.header, block, |end| segment.has_tag(end).unwrap_or(true))
-    }
-
-    /// Like [`Self::last_sealable`]. `has_tag` says whether a marker's tag follows an offset.
-    fn last_sealable_if(
-        &self,
-        header: &SegmentHeader,
-        block: u64,
-        has_tag: impl Fn(u64) -> bool,
-    ) -> usize {
-        let is_proven = |item: &BatchRecord| {
-            item.end <= header.initial_synced_len || (item.seq <= self.durable && !item.marker)
-        };
-        let has_written_padding = |end| header.recycled || header.guards_end && has_tag(end);
-        self.batches.last_sealable(is_proven, has_written_padding, self.ending.valid_end, block)
+        let has_tag = |end| segment.has_tag(end).unwrap_or(true);
+        self.batches.last_sealable(&segment.header, self.ending.valid_end, block, has_tag)
     }
 
     /// Passes the released records of `segment` to `each`, by scanning it again.
@@ -172,19 +162,6 @@ impl SegmentOutline {
     }
 }
 
-/// The records that a scan does not release.
-#[derive(Clone, Copy)]
-pub(crate) struct Keep {
-    /// All of them, while the batches total at most this many bytes.
-    pub(crate) len_max: u64,
-    /// The unproven ones, for a successor on a file system with blocks of this size.
-    pub(crate) block: Option<u64>,
-}
-
-impl Keep {
-    pub(crate) const NOTHING: Self = Self { len_max: 0, block: None };
-}
-
 fn substitute_row(
     number: GroupNumber,
     key: u64,
@@ -207,17 +184,16 @@ pub(crate) fn read_segment(
     keep: Keep,
     mut release: impl FnMut(&SegmentOutline, &BatchRecord),
 ) -> Result<SegmentOutline> {
-    let outline = SegmentOutline::default();
-    let mut reader = OutlineReader { segment, outline, has_state: false, release_at: 0 };
+    let mut outline = SegmentOutline::default();
     let (ending, hard_states) = segment.walk(sealed, WalkChecks::Basic, |event| {
-        reader.on_event(event);
-        let SegmentOutline { ending, batches, .. } = &reader.outline;
-        if ending.valid_end >= reader.release_at && batches.totals.len > keep.len_max {
-            reader.release(keep, &mut release);
+        outline.on_event(segment, event);
+        let end = outline.ending.valid_end;
+        if let Some(count) = outline.batches.releasable_count(&segment.header, end, keep) {
+            outline.batches.kept.range(..count).for_each(|item| release(&outline, item));
+            outline.batches.release(count, end);
         }
         ControlFlow::Continue(())
     })?;
-    let mut outline = reader.outline;
     if !outline.rows.contains_key(&0) {
         if outline.condition < Condition::LostChanges {
             return Err(segment.corrupt_state());
@@ -225,117 +201,79 @@ pub(crate) fn read_segment(
         outline.rows.insert(0, substitute_row(0, 0, 1, &hard_states.group0));
         outline.lost_rows.push(0);
     }
-    let durable = outline.durable.max(ending.durable);
-    Ok(SegmentOutline { ending, hard_states, durable, ..outline })
+    outline.batches.durable = outline.batches.durable.max(ending.durable);
+    Ok(SegmentOutline { ending, hard_states, ..outline })
 }
 
-struct OutlineReader<'a> {
-    segment: &'a SegmentFile,
-    outline: SegmentOutline,
-    /// Whether State has been added to the batch list.
-    has_state: bool,
-    /// The offset at which to look for records to release.
-    release_at: u64,
-}
-
-impl OutlineReader<'_> {
-    fn release(&mut self, keep: Keep, mut each: impl FnMut(&SegmentOutline, &BatchRecord)) {
-        let outline = &mut self.outline;
-        let first_kept = match keep.block {
-            Some(block) => outline.last_sealable_if(&self.segment.header, block, |_| true),
-            None => outline.batches.len() - 1,
-        };
-        let count = first_kept - outline.batches.released_count;
-        outline.batches.kept.range(..count).for_each(|item| each(outline, item));
-        outline.batches.release(count);
-        // A search takes time in proportion to the kept records.
-        let end = outline.ending.valid_end;
-        let kept_len = end.saturating_sub(outline.batches.kept[0].end);
-        self.release_at = end + (kept_len / 4).max(4 * PAGE);
-    }
-
-    fn on_event(&mut self, event: WalkEvent<'_>) {
+impl SegmentOutline {
+    fn on_event(&mut self, segment: &SegmentFile, event: WalkEvent<'_>) {
+        let mut found = Condition::Intact;
         match event {
-            WalkEvent::State(at, decoded) => self.state(at, decoded),
-            WalkEvent::Batch(at, _, changes) => self.add(at.offset, at, Some(changes)),
-            WalkEvent::BadBody(bad) => self.bad_body(bad),
-            WalkEvent::Gap(gap) => self.gap(&gap),
-            WalkEvent::MarkersMissing { .. } => self.note(Condition::MarkersMissing),
+            WalkEvent::State(at, decoded) => {
+                let is_last_batch = decoded.is_last_batch();
+                // An early replay needs the oldest segment.
+                self.hard_states.shared = decoded.shared.unwrap_or_default();
+                self.rows.extend(decoded.rows.into_iter().map(|row| (row.number, row)));
+                // All of State is one record, so that the segment is never sealed in the middle of it.
+                if is_last_batch {
+                    self.has_state = true;
+                    self.add(segment, at, None);
+                }
+            }
+            WalkEvent::Batch(at, _, changes) => self.add(segment, at, Some(changes)),
+            WalkEvent::BadBody(BadBody { at, changes, slots, .. }) => {
+                found =
+                    if slots.is_empty() { Condition::BadBodies } else { Condition::LostChanges };
+                // For State, the next event has the rows.
+                if !at.state {
+                    self.add(segment, at, Some(changes.without_slots(&slots)));
+                }
+                self.omitted_slots.extend(slots);
+            }
+            WalkEvent::Gap(gap) => {
+                found = Condition::LostChanges;
+                if !gap.in_state && !gap.held_only_markers() {
+                    let seq = gap.seq.wrapping_sub(1).wrapping_add(gap.lost.unwrap_or(0));
+                    self.batches.push_gap(gap.from, gap.to, seq);
+                }
+            }
+            WalkEvent::MarkersMissing { .. } => found = Condition::MarkersMissing,
             WalkEvent::NotZero { .. } => {}
         }
+        self.condition = self.condition.max(found);
     }
 
-    fn note(&mut self, condition: Condition) {
-        self.outline.condition = self.outline.condition.max(condition);
-    }
-
-    fn state(&mut self, at: &FoundBatch, decoded: DecodedState) {
-        let is_last_batch = decoded.is_last_batch();
-        // An early replay needs the oldest segment.
-        self.outline.hard_states.shared = decoded.shared.unwrap_or_default();
-        self.outline.rows.extend(decoded.rows.into_iter().map(|row| (row.number, row)));
-        // Treat all of State as one record, so that the segment is never sealed in the middle of
-        // it.
-        if is_last_batch {
-            self.has_state = true;
-            self.add(BATCHES_OFFSET, at, None);
+    /// Adds the record of a batch or marker, or without `changes`, that of State.
+    fn add(&mut self, segment: &SegmentFile, at: &FoundBatch, changes: Option<GroupChanges>) {
+        let offset = if changes.is_some() { at.offset } else { BATCHES_OFFSET };
+        if !std::mem::replace(&mut self.has_state, true) {
+            // The last part of State is lost.
+            let state = BatchRecord::placeholder(BATCHES_OFFSET, offset, segment.first_seq());
+            self.batches.push(state, &self.rows);
         }
-    }
-
-    fn bad_body(&mut self, bad: BadBody<'_>) {
-        let BadBody { at, changes, only_payloads_bad, slots, .. } = bad;
-        self.note(if only_payloads_bad { Condition::BadBodies } else { Condition::LostChanges });
-        // For State, the next event has the rows.
-        if !at.state {
-            self.add(at.offset, at, Some(changes.without_slots(&slots)));
+        let (end, seq, marker) = (at.end(), at.header.seq, at.header.is_marker());
+        let changes = changes.filter(|_| !marker);
+        if let Some(changes) = changes.as_ref().filter(|_| !self.omitted_slots.is_empty()) {
+            self.note_replacements(changes);
         }
-        self.outline.omitted_slots.extend(slots);
+        self.ending.valid_end = end;
+        self.batches.durable = self.batches.durable.max(at.header.durable);
+        let has_bad_body = at.bodies.is_err();
+        self.batches
+            .push(BatchRecord { offset, end, seq, marker, has_bad_body, changes }, &self.rows);
     }
 
-    /// Notes whether the newest record replaces a corrupt value.
-    fn note_replacements(&mut self) {
-        let SegmentOutline { batches, omitted_slots, last_replacement, .. } = &mut self.outline;
-        let changes = batches.kept.back().and_then(|record| record.changes.as_ref());
-        for group in changes.into_iter().flat_map(GroupChanges::per_group) {
+    /// Notes whether the next record, which has these `changes`, replaces a corrupt value.
+    fn note_replacements(&mut self, changes: &GroupChanges) {
+        for group in changes.per_group() {
             for change in group.changes.iter() {
                 if let Change::Meta(key, slot) = change
                     && slot.class == Class::Ordered
-                    && omitted_slots.remove(&(group.number, *key))
+                    && self.omitted_slots.remove(&(group.number, *key))
                 {
-                    *last_replacement = batches.len() - 1;
+                    self.last_replacement = self.batches.len();
                 }
             }
-        }
-    }
-
-    /// Records a gap. A placeholder without changes takes its position in the batch list.
-    fn gap(&mut self, gap: &Gap) {
-        self.note(Condition::LostChanges);
-        if !gap.in_state && !gap.held_only_markers() {
-            let seq = gap.seq.wrapping_sub(1).wrapping_add(gap.lost.unwrap_or(0));
-            self.outline.batches.push_gap(gap.from, gap.to, seq);
-        }
-    }
-
-    fn add(&mut self, offset: u64, at: &FoundBatch, changes: Option<GroupChanges>) {
-        let SegmentOutline { batches, durable, rows, ending, .. } = &mut self.outline;
-        let marker = at.header.is_marker();
-        let seq = at.header.seq;
-        let has_bad_body = at.bodies.is_err();
-        if !std::mem::replace(&mut self.has_state, true) {
-            // The last part of State is lost.
-            batches.push(
-                BatchRecord::placeholder(BATCHES_OFFSET, offset, self.segment.first_seq()),
-                rows,
-            );
-        }
-        *durable = at.header.durable.max(*durable);
-        let changes = if marker { None } else { changes };
-        ending.valid_end = at.end();
-        batches
-            .push(BatchRecord { offset, end: at.end(), seq, marker, has_bad_body, changes }, rows);
-        if !self.outline.omitted_slots.is_empty() {
-            self.note_replacements();
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     batch::{
         groups::{
             GroupNumber, NewGroup,
-            changes::{GroupChanges, RewriteRecord},
+            changes::GroupChanges,
             corruption::{CorruptGroups, GroupCorruption},
             hard_states::{LatestHardStates, LiveGroup},
         },
@@ -100,23 +100,18 @@ impl ReplayState {
 
     /// Returns the current versions of the logs that a batch is about to change.
     pub(crate) fn versions_before(&self, item: &BatchRecord) -> Vec<(GroupNumber, Version)> {
-        let mut replaced = Vec::new();
-        for group in item.changes.iter().flat_map(GroupChanges::per_group) {
-            let empty =
-                |created: &NewGroup| Version::empty(created.first, Arc::clone(&self.segment));
-            let created = || group.created.as_deref().map(empty);
-            if let Some(version) = self.get(group.number).cloned().or_else(created) {
-                replaced.push((group.number, version));
-            }
-        }
-        if let Some(GroupChanges::Rewritten(all)) = &item.changes {
-            for number in all.iter().map(RewriteRecord::number) {
-                if let Some(version) = self.get(number) {
-                    replaced.push((number, version.clone()));
-                }
-            }
-        }
-        replaced
+        let changed = item.changes.iter().flat_map(GroupChanges::per_group);
+        let changed = changed.map(|group| (group.number, group.created.as_deref()));
+        let rewritten = match &item.changes {
+            Some(GroupChanges::Rewritten(all)) => &all[..],
+            _ => &[],
+        };
+        let empty = |created: &NewGroup| Version::empty(created.first, Arc::clone(&self.segment));
+        let all = changed.chain(rewritten.iter().map(|it| (it.number(), None)));
+        all.filter_map(|(number, created)| {
+            Some((number, self.get(number).cloned().or_else(|| created.map(empty))?))
+        })
+        .collect()
     }
 
     /// Applies a batch of the segment.
@@ -126,13 +121,10 @@ impl ReplayState {
     /// mark its group as corrupt.
     pub(crate) fn replay(&mut self, item: &BatchRecord) -> Result<()> {
         let changes = match &item.changes {
+            None if item.marker => return Ok(()),
             None => {
-                if !item.marker {
-                    // Readers scan from the start of a row and cannot cross a gap.
-                    for version in self.versions() {
-                        version.index.end_row();
-                    }
-                }
+                // Readers scan from the start of a row and cannot cross a gap.
+                self.versions().for_each(|version| version.index.end_row());
                 return Ok(());
             }
             Some(GroupChanges::Rewritten(all)) => {

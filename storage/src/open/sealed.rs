@@ -22,13 +22,14 @@ use crate::{
         IndexRow, SegmentIndex,
         file::{GroupListing, IndexContents, IndexFile, RowsInfo},
         lazy_rows::{LazyRows, LoadRows},
-        load::RowPages,
+        load::RowWindow,
     },
     layout::SegmentId,
+    open::batch_list::Keep,
     open::{
         early_replay::read_and_replay,
         index_builders::{IndexBuilders, IndexWithRows},
-        outline::{Condition, Keep, SegmentOutline},
+        outline::{Condition, SegmentOutline},
         replay::ReplayState,
     },
     segment::{
@@ -203,7 +204,7 @@ struct SealedSegment {
     link: Link,
     /// Groups whose corruption originates in this segment.
     corrupt_groups: CorruptGroups,
-    row_pages: Mutex<RowPages>,
+    row_window: Mutex<RowWindow>,
     /// Set if the index file has become unusable since the open. One scan serves all groups.
     scanned_rows: Mutex<Option<ScannedRows>>,
 }
@@ -246,7 +247,7 @@ impl SealedSegment {
             file,
             link,
             corrupt_groups,
-            row_pages: Mutex::default(),
+            row_window: Mutex::default(),
             scanned_rows: Mutex::default(),
         }))
     }
@@ -257,17 +258,15 @@ impl SealedSegment {
         let file = &self.file;
         let record = &self.link.record;
         let loaded = |older_end, is_damaged: bool| {
-            let segment = self.segment(older_end);
+            let segment = Arc::new(file.clone().into_segment(older_end));
             segment.seal(record.sealed_len, record.last_seq);
-            let is_damaged = is_damaged || file.len < record.sealed_len;
-            let stopped = CorruptGroups::new();
             ChainSegment {
                 segment,
                 scanned: None,
                 index: IndexUse::None,
                 lowest_truncation: None,
-                is_damaged,
-                stopped,
+                is_damaged: is_damaged || file.len < record.sealed_len,
+                stopped: CorruptGroups::new(),
             }
         };
         if let Some(index) = IndexFile::read_into(&*self.fs, record.id, buf)?
@@ -297,10 +296,6 @@ impl SealedSegment {
         Ok((ChainSegment { scanned: Some(scanned), stopped, ..loaded }, indexes))
     }
 
-    fn segment(&self, older_end: Index) -> Arc<Segment> {
-        Arc::new(self.file.clone().into_segment(older_end))
-    }
-
     fn scan(&self) -> Result<(SegmentOutline, ReplayState)> {
         let record = self.link.record;
         scan(&self.file, record, |outline| {
@@ -311,7 +306,7 @@ impl SealedSegment {
     }
 
     fn read_rows(&self, rows: &RowsInfo) -> Result<Option<Vec<IndexRow>>> {
-        lock_unpoisoned(&self.row_pages).read(&*self.fs, self.link.record.id, rows)
+        lock_unpoisoned(&self.row_window).read(&*self.fs, self.link.record.id, rows)
     }
 
     /// Returns the rows of one group from a scan of the segment.
@@ -331,13 +326,8 @@ impl SealedSegment {
             && corruption.segment == self.link.record.id
             && !self.corrupt_groups.contains_key(&number)
         {
-            let path = &self.file.path;
-            return Err(Error::corrupt(
-                path,
-                corruption.offset,
-                Reason::BatchHead,
-                Evidence::Sealed,
-            ));
+            let (path, offset) = (&self.file.path, corruption.offset);
+            return Err(Error::corrupt(path, offset, Reason::BatchHead, Evidence::Sealed));
         }
         Ok(scanned.rows.get(&number).cloned().unwrap_or_default())
     }

@@ -95,18 +95,12 @@ fn move_to_quarantine(wal: &Wal, name: SnapshotName) -> Result<()> {
 }
 
 fn past_the_end(wal: &Wal, found: &Inventory) -> Vec<SnapshotName> {
-    let of_default_log = found.snapshots.keys().map(|&(index, term)| (0, index, term));
-    let keys = of_default_log.chain(found.group_snapshots.keys().copied());
-    let mut names: Vec<_> =
-        keys.map(|(group, index, term)| SnapshotName { group, index, term }).collect();
     let writer = wal.writer();
-    // The end of a corrupt group's log is unknown.
-    let corrupt = writer.groups.logs().iter().filter(|log| log.corruption.is_some());
-    let corrupt: Vec<_> = corrupt.map(|log| log.number).collect();
-    names.retain(|name| {
-        let Some(log) = writer.groups.log(name.group) else { return false };
-        let state = &log.version().state;
-        is_past_log(name.index, state.next, state.mark) && !corrupt.contains(&name.group)
-    });
-    names
+    let is_past = |name: &SnapshotName| {
+        // The end of a corrupt group's log is unknown.
+        let log = writer.groups.log(name.group).filter(|log| log.corruption.is_none());
+        log.map(|log| log.version())
+            .is_some_and(|it| is_past_log(name.index, it.state.next, it.state.mark))
+    };
+    found.snapshot_files().map(|(name, _)| name).filter(is_past).collect()
 }

@@ -156,8 +156,8 @@ impl FaultyEntries {
 
     /// Records that the scrubber has read `segment`.
     pub(crate) fn scrubbed(&self, segment: SegmentId) {
-        if !self.is_empty() {
-            self.state().suspects.retain(|&id| id != segment);
+        if let Some(mut state) = self.state_if_used() {
+            state.suspects.retain(|&id| id != segment);
         }
     }
 
@@ -245,7 +245,7 @@ impl FaultyEntries {
     }
 
     fn get(&self, index: Index) -> Option<FaultRecord> {
-        if self.is_empty() { None } else { self.state().entries.get(&index).copied() }
+        self.state_if_used()?.entries.get(&index).copied()
     }
 
     /// Counts an I/O error at `now`. Returns true once the entry must be treated as faulty.

@@ -39,7 +39,7 @@ impl PublishedLog {
         let lone = location.lone()?;
         let (segment, offset) = (location.segment, u64::from(location.row.offset));
         let header = &segment.header;
-        // If the digest or the start of the batch would take a second read, a short batch is read whole.
+        // A short batch is read whole if its digest or its start would take a second read.
         let needs_start =
             lone.has_blocks() || header.recycled || !segment.verified.contains(offset);
         let read = |start: usize, len| self.read_region(segment, offset + start as u64, len).ok();

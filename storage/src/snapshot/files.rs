@@ -13,7 +13,7 @@ use std::{
     io::{self, ErrorKind},
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -26,7 +26,7 @@ use crate::{
     batch::{PAGE, groups::GroupNumber},
     directory::{self, WritePermit},
     error::{Error, Result},
-    fs::{Access, Dir, File, Fs, Kind},
+    fs::{Access, Dir, File, Fs, Kind, lock_unpoisoned},
     layout::{SnapshotName, unfinished_name},
 };
 
@@ -194,6 +194,6 @@ impl SnapshotFiles {
     }
 
     fn cached(&self) -> MutexGuard<'_, Option<Listing>> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_unpoisoned(&self.cached)
     }
 }

@@ -34,6 +34,7 @@ use crate::{
     error::{Error, Evidence, KeyError, Reason, Result},
     fs::{Access, Dir, File, Fs, read_full},
     layout::SnapshotName,
+    segment::read_up_to,
 };
 
 /// Reads the payload of a snapshot; see [`SnapshotStore::open`](super::SnapshotStore::open).
@@ -125,23 +126,19 @@ impl SnapshotReader {
         name: Option<SnapshotName>,
     ) -> Result<Self> {
         let file_len = file.len().map_err(|e| Error::io("stat", &path, e))?;
-        let read = |buf: &mut [u8], offset| {
-            read_full(&*file, buf, offset).map_err(|e| Error::io("read", &path, e))
-        };
+        let read = |at, len| read_up_to(&*file, at, len).map_err(|e| Error::io("read", &path, e));
         let damage = |offset, reason| damage(path.clone(), offset, reason);
 
-        let mut front = [0; HEADER_LEN];
-        let got = read(&mut front, 0)?;
-        let (header, header_crc) =
-            SnapshotHeader::decode(&front[..got]).map_err(|bad| match bad {
-                SnapshotHeaderError::Damaged => damage(0, Reason::Snapshot),
-                SnapshotHeaderError::Malformed => damage(0, Reason::Meaning),
-                SnapshotHeaderError::Newer { major, minor, incompat } => Error::NewerFormat {
-                    path: path.clone(),
-                    found: format!("{major}.{minor}, features {incompat:#x}"),
-                    supported: format!("{MAJOR}.{MINOR}"),
-                },
-            })?;
+        let front = read(0, HEADER_LEN)?;
+        let (header, header_crc) = SnapshotHeader::decode(&front).map_err(|bad| match bad {
+            SnapshotHeaderError::Damaged => damage(0, Reason::Snapshot),
+            SnapshotHeaderError::Malformed => damage(0, Reason::Meaning),
+            SnapshotHeaderError::Newer { major, minor, incompat } => Error::NewerFormat {
+                path: path.clone(),
+                found: format!("{major}.{minor}, features {incompat:#x}"),
+                supported: format!("{MAJOR}.{MINOR}"),
+            },
+        })?;
         if log_id.is_some_and(|log_id| header.log_id != log_id) {
             return Err(damage(header_field::LOG_ID.start as u64, Reason::ForeignLog));
         }
@@ -150,9 +147,8 @@ impl SnapshotReader {
         }
 
         // Decoding the header checked that this is at most about 64 KiB.
-        let mut meta = vec![0; header.meta_len as usize];
-        let got = read(&mut meta, HEADER_LEN as u64)?;
-        if got < meta.len() || crc32fast::hash(&meta) != header.meta_crc {
+        let meta = read(HEADER_LEN as u64, header.meta_len as usize)?;
+        if meta.len() < header.meta_len as usize || crc32fast::hash(&meta) != header.meta_crc {
             return Err(damage(HEADER_LEN as u64, Reason::Snapshot));
         }
         let encoding = match header.is_encrypted.then(|| KeyBlock::decode(&meta)) {
@@ -161,18 +157,17 @@ impl SnapshotReader {
             Some(None) => return Err(damage(HEADER_LEN as u64, Reason::Meaning)),
         };
 
-        let mut raw = vec![0; header.closing_len() + TRAILER_LEN];
-        let at = file_len.saturating_sub(raw.len() as u64);
-        let got = read(&mut raw, at)?;
-        let (closing, raw) = raw[..got].split_at_checked(header.closing_len()).unwrap_or_default();
+        let tail_len = header.closing_len() + TRAILER_LEN;
+        let at = file_len.saturating_sub(tail_len as u64);
+        let raw = read(at, tail_len)?;
+        let (closing, raw) = raw.split_at_checked(header.closing_len()).unwrap_or_default();
         let trailer = Trailer::decode(raw, header_crc);
-        let layout = trailer.and_then(|t| FileLayout::new(&header, t.byte_count));
-        let (Some(trailer), Some(layout)) = (trailer, layout) else {
-            return Err(damage(at, Reason::Snapshot));
-        };
-        if layout.file_len != file_len || layout.chunk_count != trailer.chunk_count {
-            return Err(damage(at, Reason::Snapshot));
-        }
+        let layout = trailer.and_then(|trailer| {
+            let layout = FileLayout::new(&header, trailer.byte_count)?;
+            (layout.file_len == file_len && layout.chunk_count == trailer.chunk_count)
+                .then_some(layout)
+        });
+        let (trailer, layout) = trailer.zip(layout).ok_or_else(|| damage(at, Reason::Snapshot))?;
         let stored_meta = Bytes::from(meta);
         let plaintext = (!header.is_encrypted).then(|| Plaintext {
             codec: Codec::default(),
@@ -299,10 +294,8 @@ impl SnapshotReader {
             self.load(number)?;
         }
         let (before, after) = self.header.chunk_margins();
-        let chunk = self
-            .buf
-            .get(CHUNK_HEADER_LEN + before + within..self.buf.len() - after)
-            .unwrap_or_default();
+        let range = CHUNK_HEADER_LEN + before + within..self.buf.len() - after;
+        let chunk = self.buf.get(range).unwrap_or_default();
         let n = chunk.len().min(buf.len());
         buf[..n].copy_from_slice(&chunk[..n]);
         Ok(n)

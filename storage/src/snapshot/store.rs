@@ -16,18 +16,18 @@ use super::{
 };
 use crate::{
     batch::groups::GroupNumber,
-    directory::{self, WritePermit},
+    directory::WritePermit,
     entry::{EntryId, Index, LogId},
     envelope::{Codec, Settings},
     error::{Error, Evidence, Reason, Result},
     fs::{
-        Dir, DirEntry, Fs, Kind,
+        Fs,
         disk::is_unreadable,
         lock_unpoisoned,
         reread::{FAILURES_MAX, RETRY_PAUSE},
     },
     group::retention::ObsoleteSnapshots,
-    layout::{Classified, SnapshotName, classify},
+    layout::SnapshotName,
     options::{OmittedSync, Options},
 };
 
@@ -212,9 +212,8 @@ impl SnapshotStore {
         log_first: Index,
         id_at: impl Fn(Index) -> Option<EntryId>,
     ) -> Result<SnapshotInfo> {
-        match self
-            .first_intact(marked, &LogStart { first: log_first, marked: Some(marked), id_at })?
-        {
+        let log = LogStart { first: log_first, marked: Some(marked), id_at };
+        match self.first_intact(marked, &log)? {
             Choice::Snapshot(info) => Ok(info),
             Choice::Empty(marked_error) => Err(marked_error),
         }
@@ -385,32 +384,6 @@ impl SnapshotStore {
         let mut removed = Ok(names.len());
         for name in names {
             removed = self.files.remove(name).and(removed);
-        }
-        removed
-    }
-
-    /// Deletes the files of interrupted writers and returns their paths relative to the log
-    /// directory. Logs a warning for each file that cannot be deleted.
-    ///
-    /// No writer may be active, because its file would be deleted too.
-    #[must_use]
-    pub(crate) fn remove_unfinished(&self) -> Vec<String> {
-        let found = directory::list(&*self.files.fs, Dir::Snapshots).unwrap_or_else(|e| {
-            tracing::warn!(error = %e, "cannot list snapshots; skipping cleanup of partial files");
-            Vec::new()
-        });
-        let mut removed = Vec::new();
-        for DirEntry { name, kind, .. } in found {
-            let unfinished = classify(Dir::Snapshots, &name) == Classified::Temporary;
-            if !unfinished || kind == Kind::Directory {
-                continue;
-            }
-            match self.files.unlink(&name) {
-                Ok(()) => removed.push(format!("{}/{name}", Dir::Snapshots.name())),
-                Err(e) => {
-                    tracing::warn!(name, error = %e, "cannot delete partial snapshot; skipping");
-                }
-            }
         }
         removed
     }

@@ -235,7 +235,7 @@ fn concurrent_writers_use_different_temporary_names() {
     assert_eq!(fs.names(Dir::Snapshots), [name(id)]);
 }
 
-/// The file of a killed writer is not listed as a snapshot, and `remove_unfinished` deletes it.
+/// The file of a killed writer is not listed as a snapshot, and an open deletes it.
 #[test]
 fn unfinished_file_is_not_listed_and_is_cleaned_up() {
     let fs = disk();
@@ -250,7 +250,8 @@ fn unfinished_file_is_not_listed_and_is_cleaned_up() {
     assert_eq!(fs.names(Dir::Snapshots), [name(done), part.clone(), "notes.part".to_owned()]);
     assert_eq!(store.list().unwrap().len(), 1);
     assert_eq!(store.remove_older(EntryId::new(99, 9), 1).unwrap(), 1);
-    assert_eq!(store.remove_unfinished(), [format!("snapshots/{part}")]);
+    let removed = crate::open::remove_temporary(&fs, Dir::Snapshots, |_, _| false).unwrap();
+    assert_eq!(removed, [format!("snapshots/{part}")]);
     assert_eq!(fs.names(Dir::Snapshots), ["notes.part"]);
 }
 

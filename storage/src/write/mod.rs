@@ -101,8 +101,7 @@ impl Wal {
         let offsets = WriteOffsets::new(fs.block(), 0, segment.header.initial_synced_len);
         let stream = Stream::new(&options, vec![segment], offsets);
         let wal = Self::new(fs, options, WalContents { log_id, codec, stream, groups, tail });
-        // A new log has no report that could list the names.
-        let _ = wal.snapshots.remove_unfinished();
+
         // The log also works without ballast, and tries again later to create it.
         let _ = wal.writer().restock();
         Ok(wal)

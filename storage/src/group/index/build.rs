@@ -14,7 +14,7 @@ use super::{
 use crate::{entry::Index, segment::Segment};
 
 /// Builder for an [`EntryIndex`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct EntryIndexBuilder {
     /// Entries from this index on were truncated by a newer segment.
     truncated_from: Index,
@@ -27,10 +27,7 @@ pub(crate) struct EntryIndexBuilder {
 impl EntryIndexBuilder {
     /// Starts the index of a log whose entries in sealed segments end before `next`.
     pub(crate) fn new(next: Index) -> Self {
-        let spans = Vec::new();
-        let runs = Vec::new();
-        let rewritten = Vec::new();
-        Self { truncated_from: next, spans, runs, refills: BTreeMap::new(), rewritten }
+        Self { truncated_from: next, ..Self::default() }
     }
 
     /// Adds the next older segment. `lazy_rows` supplies its rows if `segment_index` omits them.
@@ -58,12 +55,8 @@ impl EntryIndexBuilder {
             // These entries replaced any older ones. The truncation itself may have been lost in a
             // corrupt segment, and the spans must not overlap even then.
             self.truncated_from = rows.info.first;
-            self.spans.push(SealedSpan::new(
-                Arc::clone(segment),
-                live_end,
-                rows,
-                segment_index.lowest_truncation,
-            ));
+            let truncation = segment_index.lowest_truncation;
+            self.spans.push(SealedSpan::new(Arc::clone(segment), live_end, rows, truncation));
         }
         self.truncated_from =
             self.truncated_from.min(segment_index.lowest_truncation.unwrap_or(Index::MAX));

@@ -4,7 +4,7 @@
 //! most of the file, most segments are not read soon, and the page faults for that much new memory
 //! cost more than the verification. `open::sealed` implements the loading.
 //!
-//! Concurrent readers of a segment wait for the first one to load the rows. If loading fails, the
+//! Concurrent readers may each load the rows, and the first result is kept. If loading fails, the
 //! next reader tries again.
 //!
 //! INVARIANT: the loaded rows are the ones seen on open, because sealed segments are immutable. If
@@ -12,7 +12,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use super::{Index, IndexRow, file::RowsInfo};
@@ -34,7 +34,7 @@ pub(crate) trait LoadRows: Send + Sync {
 pub(crate) struct LazyRows {
     pub(crate) info: RowsInfo,
     number: GroupNumber,
-    loading: Mutex<()>,
+
     rows: OnceLock<Box<[IndexRow]>>,
     /// Shared by all groups in a segment, of which there may be ten thousand. `None` if the rows
     /// were in memory from the start.
@@ -44,18 +44,16 @@ pub(crate) struct LazyRows {
 impl LazyRows {
     /// Creates rows that `load` will read on first use.
     pub(crate) fn new(number: GroupNumber, info: RowsInfo, load: Arc<dyn LoadRows>) -> Self {
-        let loading = Mutex::new(());
-        let rows = OnceLock::new();
-        Self { info, number, loading, rows, load: Some(load) }
+        Self { info, number, rows: OnceLock::new(), load: Some(load) }
     }
 
     /// Wraps rows that end before the index `next`. Returns `None` if `rows` is empty.
     pub(crate) fn in_memory(rows: Vec<IndexRow>, next: Index) -> Option<Arc<Self>> {
         rows.first()?;
         let info = RowsInfo::of(rows.iter().copied(), next);
-        let loading = Mutex::new(());
+
         let rows = rows.into_boxed_slice().into();
-        Some(Arc::new(Self { info, number: 0, loading, rows, load: None }))
+        Some(Arc::new(Self { info, number: 0, rows, load: None }))
     }
 
     /// Returns the rows, loading them if necessary.
@@ -63,10 +61,6 @@ impl LazyRows {
     /// # Errors
     /// `Io`, `Corrupt`.
     pub(crate) fn rows(&self) -> Result<&[IndexRow]> {
-        let _guard = match self.rows.get() {
-            Some(rows) => return Ok(rows),
-            None => self.loading.lock().unwrap_or_else(PoisonError::into_inner),
-        };
         if let (None, Some(loader)) = (self.rows.get(), &self.load) {
             let rows = loader.load(self.number, &self.info)?;
             self.rows.get_or_init(|| rows.into());

@@ -4,12 +4,7 @@
 //! sectors. They return `Io` for any other error, because the file may be the only complete
 //! description of a damaged segment.
 
-use std::{
-    collections::{BTreeMap, btree_map::Entry},
-    io,
-    ops::Range,
-    sync::Arc,
-};
+use std::{io, ops::Range, sync::Arc};
 
 use super::{
     IndexRow,
@@ -79,25 +74,18 @@ pub(crate) fn read_rows(
     })
 }
 
-/// The pages of one index file from which some groups have loaded their rows, and others have not.
+/// The last bytes of one index file that were read for the rows of a group.
 ///
-/// Opening the file takes far longer than reading one group's rows. Keeping it open instead would
-/// take descriptors from the segments. The pages need less memory than the rows that they encode.
+/// Opening the file takes far longer than reading one group's rows, and keeping it open would take
+/// descriptors from the segments. Groups that are read in turn therefore share their reads.
 #[derive(Default)]
-pub(crate) struct RowPages {
-    pages: BTreeMap<u64, RowPage>,
-    read_count: u32,
-}
-
-struct RowPage {
+pub(crate) struct RowWindow {
+    start: u64,
     bytes: Vec<u8>,
-    used_len: usize,
 }
 
-impl RowPages {
-    const PAGE_LEN: u64 = 16 << 10;
-    /// The first groups read only their own rows, because no others may follow.
-    const EXACT_READS: u32 = 8;
+impl RowWindow {
+    const LEN: u64 = 16 << 10;
 
     /// Like [`read_rows`], which decides every failure.
     pub(crate) fn read(
@@ -106,46 +94,27 @@ impl RowPages {
         id: SegmentId,
         rows: &RowsInfo,
     ) -> Result<Option<Vec<IndexRow>>> {
-        self.read_count = self.read_count.saturating_add(1);
-        let range = (self.read_count > Self::EXACT_READS).then(|| rows.byte_range());
-        let range = range.filter(|it| it.end - it.start < Self::PAGE_LEN);
-        match range.and_then(|range| rows.read(&self.take(fs, id, range)?)) {
+        let Range { start, end } = rows.byte_range();
+        let is_next = self.start > 0 && (self.start..self.start + 2 * Self::LEN).contains(&start);
+        if self.get(rows).is_none() {
+            *self = Self { start, bytes: Vec::new() };
+            if is_next && end - start < Self::LEN {
+                // After a failure, the rows are read on their own.
+                let _ = IndexReader::with(fs, id, |file| {
+                    let end = file.len.min(start + Self::LEN).max(start);
+                    file.read(start..end, &mut self.bytes).map(Some)
+                });
+            }
+        }
+        match self.get(rows).and_then(|bytes| rows.read(bytes)) {
             Some(rows) => Ok(Some(rows)),
             None => read_rows(fs, id, rows),
         }
     }
 
-    fn take(&mut self, fs: &dyn Fs, id: SegmentId, mut range: Range<u64>) -> Option<Vec<u8>> {
-        let mut bytes = Vec::new();
-        while !range.is_empty() {
-            let start = range.start - range.start % Self::PAGE_LEN;
-            let end = start + Self::PAGE_LEN;
-            let page = match self.pages.entry(start) {
-                Entry::Occupied(page) => page.into_mut(),
-                Entry::Vacant(place) => place.insert(RowPage::read(fs, id, start..end)?),
-            };
-            let in_page = |offset: u64| usize::try_from(offset.min(end) - start).ok();
-            let part = page.bytes.get(in_page(range.start)?..in_page(range.end)?)?;
-            bytes.extend_from_slice(part);
-            page.used_len += part.len();
-            if page.used_len >= page.bytes.len() {
-                self.pages.remove(&start);
-            }
-            range.start = end;
-        }
-        Some(bytes)
-    }
-}
-
-impl RowPage {
-    fn read(fs: &dyn Fs, id: SegmentId, range: Range<u64>) -> Option<Self> {
-        let mut bytes = Vec::new();
-        let read = |file: &IndexReader| {
-            let range = range.start.min(file.len)..range.end.min(file.len);
-            Ok(file.read(range, &mut bytes)?.then_some(()))
-        };
-        IndexReader::with(fs, id, read).ok()??;
-        Some(Self { bytes, used_len: 0 })
+    fn get(&self, rows: &RowsInfo) -> Option<&[u8]> {
+        let at = |offset: u64| usize::try_from(offset.checked_sub(self.start)?).ok();
+        self.bytes.get(at(rows.byte_range().start)?..at(rows.byte_range().end)?)
     }
 }
 
@@ -164,8 +133,12 @@ pub(crate) fn read_with_identity(
     id: SegmentId,
     identity: &SegmentIdentity,
 ) -> Result<Option<Vec<u8>>> {
-    let bytes = IndexReader::with(fs, id, IndexReader::read_all)?;
-    Ok(bytes.and_then(|mut bytes| set_identity(&mut bytes, identity).map(|()| bytes)))
+    IndexReader::with(fs, id, |file| {
+        let mut bytes = Vec::new();
+        // The first check bounds the allocation.
+        let is_read = file.prefix_len()?.is_some() && file.read(0..file.len, &mut bytes)?;
+        Ok((is_read && set_identity(&mut bytes, identity).is_some()).then_some(bytes))
+    })
 }
 
 /// An open index file.
@@ -201,12 +174,5 @@ impl IndexReader {
         let Some(len) = len.filter(|_| range.end <= self.len) else { return Ok(false) };
         buf.resize(len, 0);
         Ok(read_full(&*self.file, buf, range.start)? == len)
-    }
-
-    fn read_all(&self) -> io::Result<Option<Vec<u8>>> {
-        let mut bytes = Vec::new();
-        // The first check bounds the allocation.
-        let is_read = self.prefix_len()?.is_some() && self.read(0..self.len, &mut bytes)?;
-        Ok(is_read.then_some(bytes))
     }
 }

@@ -234,7 +234,7 @@ fn row_5_anything_else_is_unproven_and_what_follows_proves_nothing() {
     assert_eq!(ended(&outline), (torn, Some(Row::Otherwise), Verdict::Unproven));
     assert_eq!((outline.ending.header_count, outline.ending.dropped), (2, end - torn));
     assert_eq!(
-        (outline.ending.seq, outline.durable),
+        (outline.ending.seq, outline.batches.durable),
         (1, 1),
         "recorded past the end of valid data: {last:#x}"
     );
@@ -329,7 +329,8 @@ fn a_malformed_batch_with_a_valid_checksum_is_rejected() {
 fn the_sealed_length_ends_before_the_page_of_the_first_unproven_byte() {
     let sealed_len_of = |segment: &TestSegment| {
         let outline = open(segment);
-        outline.batches.kept[outline.last_sealable_if(&segment.header, PAGE, |_| false)].end
+        let (batches, end) = (&outline.batches, outline.ending.valid_end);
+        batches.kept[batches.last_sealable(&segment.header, end, PAGE, |_| false)].end
     };
     // Only the initially synced part is proven: State, and its marker if that ends early enough.
     let mut segment = TestSegment::fresh();

@@ -266,7 +266,7 @@ fn a_lone_entry_of_a_short_batch_takes_one_read() {
     for compresses in [false, cfg!(feature = "compression")] {
         let store = Store::interleaved(compresses);
         // After the first group, the others share a page of each index file.
-        assert_eq!(store.count(Call::Open, || store.check_reads()), 2 * 9);
+        assert_eq!(store.count(Call::Open, || store.check_reads()), 2 * 2);
         for reader in (0..GROUP_COUNT).map(|key| store.reader(key)) {
             let read_all = || assert_eq!(reader.entries(1..41, u64::MAX).flatten().count(), 40);
             assert_eq!(store.count(Call::Read, read_all), 40);
