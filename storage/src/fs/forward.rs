@@ -25,7 +25,6 @@ macro_rules! forward {
     (@sync $to:ident) => { forward!($to.sync() -> io::Result<()>); };
     (@len $to:ident) => { forward!($to.len() -> io::Result<u64>); };
     (@allocate $to:ident) => { forward!($to.allocate(len: u64) -> io::Result<()>); };
-    (@written $to:ident) => { forward!($to.written() -> io::Result<Option<u64>>); };
     (@rest $to:ident) => { forward!($to.rest(dir: Dir, name: &str)); };
     (@hold $to:ident) => { forward!($to.hold() -> io::Result<()>); };
     (@is_part $to:ident) => { forward!($to.is_part() -> bool); };

@@ -57,9 +57,9 @@ pub(crate) struct Reread<P> {
 }
 
 /// The retries of one operation, over all of its files.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Retries {
-    pauses_left: AtomicU32,
+    pause_count: AtomicU32,
     has_given_up: AtomicBool,
     /// The file name and the error of the first lost sector.
     first_error: Mutex<Option<(String, io::Error)>>,
@@ -72,14 +72,7 @@ struct LostSectors(Mutex<BTreeSet<u64>>);
 
 impl<P> Reread<P> {
     pub(crate) fn new(fs: P) -> Self {
-        let pauses_left = AtomicU32::new(PAUSES_MAX);
-        let retries = Retries {
-            pauses_left,
-            has_given_up: AtomicBool::new(false),
-            first_error: Mutex::default(),
-            lost: Mutex::default(),
-        };
-        Self { fs, retries: Arc::new(retries) }
+        Self { fs, retries: Arc::default() }
     }
 
     /// Takes the file name and the error of the first lost sector. The error includes the offset.
@@ -105,24 +98,15 @@ impl<P> Reread<P> {
     /// Stops retrying, so new failures are returned as errors. Sectors that are already lost stay
     /// lost.
     pub(crate) fn stop_retrying(&self) {
-        self.retries.pauses_left.store(0, Relaxed);
+        self.retries.pause_count.store(PAUSES_MAX, Relaxed);
     }
 }
 
 impl Retries {
-    /// Counts a pause before a retry. Returns false if the limit has been reached.
-    fn take_pause(&self) -> bool {
-        self.pauses_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
-    }
-
     /// Records that `error` is returned to the caller.
     fn give_up(&self, error: io::Error) -> io::Error {
         self.has_given_up.fetch_or(is_unreadable(&error), Relaxed);
         error
-    }
-
-    fn lost(&self, dir: Dir, name: &str) -> Arc<LostSectors> {
-        Arc::clone(lock_unpoisoned(&self.lost).entry((dir, name.to_owned())).or_default())
     }
 
     /// Forgets the lost sectors recorded for a name that no longer refers to the same file.
@@ -132,8 +116,8 @@ impl Retries {
 }
 
 impl LostSectors {
-    fn insert(&self, range: &Range<u64>) {
-        lock_unpoisoned(&self.0).extend(range.start / SECTOR..range.end.div_ceil(SECTOR));
+    fn is_empty(&self) -> bool {
+        lock_unpoisoned(&self.0).is_empty()
     }
 
     /// Returns the lost parts of `range`, in order.
@@ -149,10 +133,6 @@ impl LostSectors {
             }
         }
         ranges
-    }
-
-    fn is_empty(&self) -> bool {
-        lock_unpoisoned(&self.0).is_empty()
     }
 }
 
@@ -196,7 +176,7 @@ impl RereadFile {
         if failed.is_empty() {
             return Ok(failed);
         }
-        if !self.retries.take_pause() {
+        if self.retries.pause_count.fetch_add(1, Relaxed) >= PAUSES_MAX {
             return Err(self.retries.give_up(failed.swap_remove(0).source));
         }
         self.file.wait(RETRY_PAUSE);
@@ -212,7 +192,7 @@ impl RereadFile {
     fn mark_lost(&self, failed: Vec<FailedRead>) {
         let bytes: u64 = failed.iter().map(|read| read.range.end - read.range.start).sum();
         for FailedRead { range, .. } in &failed {
-            self.lost.insert(range);
+            lock_unpoisoned(&self.lost.0).extend(range.start / SECTOR..range.end.div_ceil(SECTOR));
         }
         let Some(FailedRead { range, source }) = failed.into_iter().next() else { return };
         let offset = range.start - range.start % SECTOR;
@@ -228,7 +208,9 @@ impl File for RereadFile {
         let range = offset..offset.saturating_add(buf.len() as u64);
         if self.lost.ranges_in(&range).is_empty() {
             match read_full(&*self.file, buf, offset) {
-                Err(e) if is_unreadable(&e) && self.retries.pauses_left.load(Relaxed) > 0 => {}
+                Err(e)
+                    if is_unreadable(&e) && self.retries.pause_count.load(Relaxed) < PAUSES_MAX => {
+                }
                 read => return read.map_err(|e| self.retries.give_up(e)),
             }
         }
@@ -256,7 +238,7 @@ impl File for RereadFile {
 
     forward! {
         file: bypass_cache, wait, read_ahead, allocated, inode, write_at, sync, len, allocate,
-        written, rest, hold,
+        rest, hold,
     }
 }
 
@@ -266,7 +248,8 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Reread<P> {
         if access == Access::ReadWrite {
             return Ok(file);
         }
-        let lost = self.retries.lost(dir, name);
+        let key = (dir, name.to_owned());
+        let lost = Arc::clone(lock_unpoisoned(&self.retries.lost).entry(key).or_default());
         let retries = Arc::clone(&self.retries);
         Ok(Arc::new(RereadFile { file, name: name.to_owned(), lost, retries }))
     }
@@ -277,9 +260,8 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Reread<P> {
     }
 
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
-        for (dir, name) in [from, to] {
-            self.retries.forget(dir, name);
-        }
+        self.retries.forget(from.0, from.1);
+        self.retries.forget(to.0, to.1);
         self.fs.rename(from, to)
     }
 

@@ -246,22 +246,6 @@ fn a_file_with_a_map_or_a_second_name_is_not_sole() {
     }
 }
 
-/// Recovery uses this length when it adopts a preallocated file.
-#[test]
-fn the_written_length_is_known_unless_data_follows_a_hole() {
-    let (_dir, both) = both();
-    for (at, fs) in both.iter().enumerate() {
-        if at == 0 && !cfg!(target_os = "linux") {
-            continue;
-        }
-        let file = fs.create(Dir::Tmp, "a").unwrap();
-        write_full(&*file, &[7; 64 << 10], 0).unwrap();
-        assert_eq!(file.written().unwrap(), Some(64 << 10), "{fs:?}");
-        write_full(&*file, &[7; 64 << 10], 1 << 20).unwrap();
-        assert_eq!(file.written().unwrap(), None, "{fs:?}");
-    }
-}
-
 #[test]
 fn syncs_space_randomness_and_time_come_from_the_system() {
     let (_dir, [disk, _]) = both();

@@ -40,7 +40,7 @@ use crate::fs::{Dir, OUT_OF_INODES, lock_unpoisoned};
 pub(super) const DIR_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 /// The directories of one log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Dirs {
     pub(super) path: PathBuf,
     pub(super) syncs: Syncs,
@@ -64,15 +64,7 @@ struct Subdir {
 
 impl Dirs {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self {
-            path,
-            syncs: Syncs::default(),
-            root: OnceLock::new(),
-            ownership: OwnershipSource::default(),
-            locked: Arc::default(),
-            pin_probe: Mutex::default(),
-            subdirs: Default::default(),
-        }
+        Self { path, ..Self::default() }
     }
 
     /// Returns a handle of `dir`.
@@ -171,13 +163,12 @@ impl Dirs {
         }
         let new = open_at(&root, dir.name(), DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty());
         let new = new.map(File::from).map_err(io::Error::from);
-        new.and_then(|new| self.ownership.apply(&wanted, &root, dir.name(), &new)).inspect_err(
-            |_| {
-                // DURABILITY: no sync. The directory is empty. If it stays, the first error is
-                // still the one to report.
-                let _ = rustix::fs::unlinkat(&root, dir.name(), AtFlags::REMOVEDIR);
-            },
-        )?;
+        let applied = new.and_then(|new| self.ownership.apply(&wanted, &root, dir.name(), &new));
+        applied.inspect_err(|_| {
+            // DURABILITY: no sync. The directory is empty. If it stays, the first error is
+            // still the one to report.
+            let _ = rustix::fs::unlinkat(&root, dir.name(), AtFlags::REMOVEDIR);
+        })?;
         Ok(true)
     }
 

@@ -19,7 +19,7 @@
 
 use std::{
     collections::VecDeque,
-    fs,
+    fs::{self, Metadata},
     io::{self, ErrorKind, IoSlice},
     ops::Deref,
     os::{
@@ -89,19 +89,18 @@ impl Disk {
     }
 
     /// Reopens an evicted file and checks its identity.
-    fn reopen(&self, reopen_info: &ReopenInfo, access: Access) -> io::Result<fs::File> {
-        let file = match open(&self.dirs, reopen_info.dir, &reopen_info.name, access) {
+    fn reopen(&self, info: &ReopenInfo, access: Access) -> io::Result<fs::File> {
+        let ReopenInfo { dir, name, identity } = info;
+        let file = match open(&self.dirs, *dir, name, access) {
             Err(error) if is_out_of_descriptors(&error) => {
                 self.retain(|handle| !handle.close());
-                open(&self.dirs, reopen_info.dir, &reopen_info.name, access)?
+                open(&self.dirs, *dir, name, access)?
             }
             other => other?,
         };
-        if Identity::of(&file)?.is_same_file(&reopen_info.identity) {
-            return Ok(file);
-        }
-        let what = "the file was replaced after it was opened";
-        Err(io::Error::other(format!("{}: {what}", reopen_info.name)))
+        let replaced =
+            || io::Error::other(format!("{name}: the file was replaced after it was opened"));
+        is_same_file(&file.metadata()?, identity).then_some(file).ok_or_else(replaced)
     }
 }
 
@@ -132,31 +131,18 @@ struct ReopenInfo {
     dir: Dir,
     name: String,
     /// The file's attributes before it was closed.
-    identity: Identity,
+    identity: Metadata,
 }
 
-/// The attributes by which a file is recognized.
-#[derive(Debug)]
-struct Identity {
-    inode: (u64, u64),
-    len: u64,
-    modified: (i64, i64),
+/// Returns the device and inode numbers.
+fn inode_of(file: &Metadata) -> (u64, u64) {
+    (file.dev(), file.ino())
 }
 
-impl Identity {
-    fn of(file: &fs::File) -> io::Result<Self> {
-        let metadata = file.metadata()?;
-        Ok(Self {
-            inode: (metadata.dev(), metadata.ino()),
-            len: metadata.len(),
-            modified: (metadata.mtime(), metadata.mtime_nsec()),
-        })
-    }
-
-    /// Returns whether two files have the same inode, or the same length and modification time.
-    fn is_same_file(&self, other: &Self) -> bool {
-        self.inode == other.inode || self.len == other.len && self.modified == other.modified
-    }
+/// Returns whether two files have the same inode, or the same length and modification time.
+fn is_same_file(a: &Metadata, b: &Metadata) -> bool {
+    let contents = |file: &Metadata| (file.len(), file.mtime(), file.mtime_nsec());
+    inode_of(a) == inode_of(b) || contents(a) == contents(b)
 }
 
 /// A guard that keeps the file open.
@@ -199,12 +185,8 @@ impl DiskFile {
         let file = RwLock::new(Some(file));
         let reopen_info = Mutex::default();
         let handle = Arc::new(Handle { access, file, reopen_info, used: AtomicBool::new(false) });
-        Self {
-            disk: Arc::clone(disk),
-            handle,
-            maps: map::Maps::default(),
-            direct_block: AtomicUsize::new(0),
-        }
+        let maps = map::Maps::default();
+        Self { disk: Arc::clone(disk), handle, maps, direct_block: AtomicUsize::new(0) }
     }
 
     fn open(&self) -> io::Result<OpenGuard<'_>> {
@@ -232,20 +214,11 @@ impl DiskFile {
 
     /// Reopens the file if it is closed, and returns true in that case. The caller holds the
     /// `reopen_info` lock.
-    fn reopen(&self, reopen_info: Option<&ReopenInfo>) -> io::Result<bool> {
-        debug_assert!(
-            reopen_info.is_some() || self.handle.file().is_some(),
-            "a held file was closed: {:?}",
-            self.handle
-        );
-        let Some(reopen_info) = reopen_info else {
-            return Ok(false);
-        };
-        if self.handle.file().is_some() {
-            // The file is already open.
-            return Ok(false);
-        }
-        let file = self.disk.reopen(reopen_info, self.handle.access)?;
+    fn reopen(&self, info: Option<&ReopenInfo>) -> io::Result<bool> {
+        let is_closed = || self.handle.file().is_none();
+        debug_assert!(info.is_some() || !is_closed(), "a held file was closed: {:?}", self.handle);
+        let Some(info) = info.filter(|_| is_closed()) else { return Ok(false) };
+        let file = self.disk.reopen(info, self.handle.access)?;
         *self.handle.file.write().unwrap_or_else(PoisonError::into_inner) = Some(file);
         Ok(true)
     }
@@ -384,25 +357,20 @@ impl File for DiskFile {
     }
 
     fn inode(&self) -> io::Result<Option<(u64, u64)>> {
-        Ok(Some(Identity::of(&*self.open()?)?.inode))
-    }
-
-    fn written(&self) -> io::Result<Option<u64>> {
-        system::written(&*self.open()?)
+        Ok(Some(inode_of(&self.open()?.metadata()?)))
     }
 
     fn rest(&self, dir: Dir, name: &str) {
-        {
-            let mut reopen_info = lock_unpoisoned(&self.handle.reopen_info);
-            if reopen_info.is_some() {
-                // An earlier call has recorded how to reopen the file.
+        let mut reopen_info = lock_unpoisoned(&self.handle.reopen_info);
+        // An earlier call may have recorded how to reopen the file.
+        if reopen_info.is_none() {
+            let Some(Ok(identity)) = self.handle.file().as_ref().map(fs::File::metadata) else {
                 return;
-            }
-            let known = self.handle.file().as_ref().and_then(|file| Identity::of(file).ok());
-            let Some(identity) = known else { return };
+            };
             *reopen_info = Some(ReopenInfo { dir, name: name.to_owned(), identity });
+            drop(reopen_info);
+            self.disk.opened(&self.handle);
         }
-        self.disk.opened(&self.handle);
     }
 
     fn hold(&self) -> io::Result<()> {

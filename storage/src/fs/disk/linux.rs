@@ -10,13 +10,13 @@ use std::{fs, io, num::NonZeroU64, ops::Range, os::fd::AsRawFd};
 
 use rustix::{
     fs::{
-        Advice, AtFlags, FallocateFlags, IFlags, OFlags, SeekFrom, StatxFlags, fadvise, fallocate,
-        fcntl_getfl, fcntl_setfl, fstatfs, fstatvfs, ioctl_getflags, ioctl_setflags, seek, statx,
+        Advice, AtFlags, FallocateFlags, IFlags, OFlags, StatxFlags, fadvise, fallocate,
+        fcntl_getfl, fcntl_setfl, fstatfs, fstatvfs, ioctl_getflags, ioctl_setflags, statx,
     },
     io::Errno,
 };
 
-pub(super) use super::proc::{flock_holder, is_running};
+pub(super) use super::proc::flock_holder;
 use super::{allocate::cannot_reserve, direct::DirectReads};
 
 /// File system types, as `statfs` reports them.
@@ -204,17 +204,6 @@ fn sync_range(file: &fs::File, offset: u64, len: u64, flags: libc::c_uint) -> io
     // SAFETY: no pointers are passed, and the descriptor stays open while `file` is borrowed.
     let result = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, len, flags) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-/// See [`File::written`](crate::fs::File::written). Moves the file cursor, which is otherwise
-/// unused.
-pub(super) fn written(file: &fs::File) -> io::Result<Option<u64>> {
-    let end = seek(file, SeekFrom::Hole(0))?;
-    match seek(file, SeekFrom::Data(end)) {
-        Err(Errno::NXIO) => Ok(Some(end)),
-        Err(e) => Err(e.into()),
-        Ok(_) => Ok(None),
-    }
 }
 
 /// See [`File::read_direct`](crate::fs::File::read_direct).

@@ -163,26 +163,19 @@ pub(super) fn classify(dirs: &Dirs, flocked: Option<u32>, is_flock_visible: bool
         (_, Some(text)) => match file.as_ref().and_then(read) {
             None => LockState::Free,
             Some(now) if now != text => LockState::Held(trimmed(&now)),
-            Some(_) if is_flock_visible => LockState::Stale(trimmed(&text)),
-            Some(_) => classify_by_holder(trimmed(&text), text.ends_with(RECORDED)),
+            Some(_) if is_flock_visible || is_recorded_here(&text) => {
+                LockState::Stale(trimmed(&text))
+            }
+            Some(_) => LockState::Unknown(trimmed(&text)),
         },
     }
 }
 
-/// Determines the state from the process named in `text`, when no lock is visible. If a process on
-/// this host took a record lock (`recorded`), that lock would be visible while it runs, so the
-/// process must be dead. Locks held on another host may be invisible.
-fn classify_by_holder(text: String, recorded: bool) -> LockState {
-    let here = rustix::system::uname();
-    let Some(holder) = holder::parse(&text) else { return LockState::Unknown(text) };
-    if holder.host != here.nodename().to_string_lossy() {
-        return LockState::Unknown(text);
-    }
-    match if recorded { Some(false) } else { system::is_running(&holder) } {
-        Some(true) => LockState::Held(text),
-        Some(false) => LockState::Stale(text),
-        None => LockState::Unknown(text),
-    }
+/// Returns whether `text` names a process on this host that took a record lock, which is visible
+/// while that process runs. Locks held on another host may be invisible.
+fn is_recorded_here(text: &str) -> bool {
+    let is_here = |host: &str| host == rustix::system::uname().nodename().to_string_lossy();
+    text.ends_with(RECORDED) && holder::parse(text).is_some_and(|holder| is_here(holder.host))
 }
 
 /// Returns the description of this process to write to `LOCK`.

@@ -3,7 +3,6 @@
 use std::{fs, io};
 
 use super::direct::DirectReads;
-use crate::fs::holder::LockHolder;
 
 /// No record lock is needed, because a query for record locks also reports a `flock`.
 pub(super) const SET_LOCK: Option<libc::c_int> = None;
@@ -15,22 +14,12 @@ pub(super) fn flock_holder(_root: &fs::File, _name: &str) -> Option<u32> {
     None
 }
 
-/// Always `None`, because `/proc` is missing on macOS and optional on FreeBSD.
-pub(super) fn is_running(_holder: &LockHolder<'_>) -> Option<bool> {
-    None
-}
-
 /// Does nothing: the next sync does all of the work.
 pub(super) fn write_back(_file: &fs::File, _offset: u64, _len: u64) {}
 
 /// Does nothing, like [`write_back`].
 pub(super) fn write_back_and_wait(_file: &fs::File, _offset: u64, _len: u64) -> io::Result<()> {
     Ok(())
-}
-
-/// Always `None`, so recovery never adopts an existing preallocated file.
-pub(super) fn written(_file: &fs::File) -> io::Result<Option<u64>> {
-    Ok(None)
 }
 
 /// Returns whether two directories are on different mounts, which rules out renames between them.

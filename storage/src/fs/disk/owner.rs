@@ -121,12 +121,8 @@ impl OwnershipSource {
             return Ok(last.clone());
         }
         let dir = root.metadata()?;
-        Ok(Ownership {
-            uid: dir.uid(),
-            gid: dir.gid(),
-            access: None,
-            other_users: OtherUsers::Keep,
-        })
+        let other_users = OtherUsers::Keep;
+        Ok(Ownership { uid: dir.uid(), gid: dir.gid(), access: None, other_users })
     }
 
     /// Returns the ownership for a new subdirectory of `root`.
@@ -235,12 +231,9 @@ impl Ownership {
 
     /// Lets the log's owner open the new file `name` in `dir`. Returns whether that took a change.
     pub(super) fn hand_over(&self, dir: &File, name: impl Arg, file: &File) -> io::Result<bool> {
-        // Root can open the files of any user.
-        if self.uid == ROOT_UID {
-            return Ok(false);
-        }
         let creator = file.metadata()?.uid();
-        if creator == self.uid {
+        // Root can open the files of any user.
+        if [ROOT_UID, creator].contains(&self.uid) {
             return Ok(false);
         }
         let handed_over = match (self.change_owner(dir, name, file), self.other_users) {

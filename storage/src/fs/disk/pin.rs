@@ -21,13 +21,9 @@ fn guard(dir: Unshared) -> impl Drop {
     DropGuard::new(dir, |dir| drop(Flock::unlock(&*dir)))
 }
 
-fn open(dirs: &Dirs) -> io::Result<Unshared> {
-    Unshared::open(|| dirs.get(Dir::Tmp))
-}
-
 /// Takes a pin. Fails with `WouldBlock` during a probe.
 pub(super) fn take(dirs: &Dirs) -> io::Result<impl Drop + use<>> {
-    let dir = open(dirs)?;
+    let dir = Unshared::open(|| dirs.get(Dir::Tmp))?;
     Flock::try_lock_shared(&*dir)?;
     Ok(guard(dir))
 }
@@ -35,7 +31,7 @@ pub(super) fn take(dirs: &Dirs) -> io::Result<impl Drop + use<>> {
 /// Returns whether any process holds a pin, or false if the probe fails.
 pub(super) fn is_taken(dirs: &Dirs) -> bool {
     let _probing = lock_unpoisoned(&dirs.pin_probe);
-    let Ok(dir) = open(dirs) else { return false };
+    let Ok(dir) = Unshared::open(|| dirs.get(Dir::Tmp)) else { return false };
     // Dropping the guard releases the lock again.
     let probe = Flock::try_lock_exclusive(&*dir).map(|()| drop(guard(dir)));
     probe.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)

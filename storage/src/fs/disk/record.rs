@@ -11,40 +11,32 @@ use super::system::{GET_LOCK, SET_LOCK};
 
 /// Acquires the lock. Returns false if that fails or the platform does not use it.
 pub(super) fn take(file: &File) -> bool {
-    SET_LOCK.is_some_and(|command| call(file, command, LockType::Exclusive).is_some())
+    SET_LOCK.is_some_and(|command| call(file, command, libc::F_WRLCK).is_some())
 }
 
 /// Releases the lock, even if a child process still shares the descriptor.
 pub(super) fn release(file: &File) {
-    SET_LOCK.map(|command| call(file, command, LockType::None));
+    SET_LOCK.map(|command| call(file, command, libc::F_UNLCK));
 }
 
 /// Returns whether the file is locked through another handle.
 pub(super) fn is_taken(file: &File) -> bool {
-    call(file, GET_LOCK, LockType::Exclusive) == Some(LockType::Exclusive)
+    call(file, GET_LOCK, libc::F_WRLCK) == Some(true)
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LockType {
-    Exclusive,
-    None,
-}
-
-/// Sets or queries the lock. Returns the lock type that `fcntl` leaves in its argument.
+/// Sets or queries the lock. Returns whether `fcntl` leaves a lock in its argument.
 #[expect(unsafe_code, reason = "this call has no safe wrapper; see the SAFETY comments")]
-fn call(file: &File, command: libc::c_int, kind: LockType) -> Option<LockType> {
-    let free = narrow(libc::F_UNLCK)?;
+fn call(file: &File, command: libc::c_int, kind: impl TryInto<libc::c_short>) -> Option<bool> {
     // SAFETY: the struct contains only integers, for which zero is valid. A struct literal would
     // have to name fields that differ between platforms.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     // A start and length of zero cover the whole file.
     lock.l_whence = narrow(libc::SEEK_SET)?;
-    lock.l_type = if kind == LockType::None { free } else { narrow(libc::F_WRLCK)? };
+    lock.l_type = narrow(kind)?;
     // SAFETY: the descriptor stays open while `file` is borrowed. `lock` has the type that these
     // commands expect and outlives the call, which does not retain the pointer.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) };
-    let answer = if lock.l_type == free { LockType::None } else { LockType::Exclusive };
-    (result == 0).then_some(answer)
+    (result == 0).then_some(lock.l_type != narrow(libc::F_UNLCK)?)
 }
 
 /// Converts a libc constant whose type differs between platforms.

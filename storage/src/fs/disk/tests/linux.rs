@@ -53,14 +53,9 @@ fn the_lock_state_is_queried_without_acquiring_it() {
         .replace(&format!("process {} ", std::process::id()), &format!("process {} ", child.id()));
     fs::write(&path, &dead_holder).unwrap();
     assert_eq!(other.lock_state(), LockState::Stale(dead_holder.trim().to_owned()));
-    // Without a record lock, only the process table helps. A process younger than the lock has
-    // reused the holder's ID. Inside a container, the holder may still be running outside of it.
-    let reused_pid = "process 1 on ".to_owned() + this_process.split(" on ").nth(1).unwrap();
-    let reused_pid =
-        reused_pid.split(", since ").next().unwrap().to_owned() + ", since 1 (long ago)";
-    fs::write(&path, &reused_pid).unwrap();
-    let expected = if proc::sees_all_processes() { LockState::Stale } else { LockState::Unknown };
-    assert_eq!(other.lock_state(), expected(reused_pid));
+    // Without a record lock, nothing shows that the holder has ended.
+    fs::write(&path, dead_holder.trim()).unwrap();
+    assert_eq!(other.lock_state(), LockState::Unknown(dead_holder.trim().to_owned()));
     let elsewhere = "process 1 on the moon, since 1700000000 (seconds after 1970, UTC)";
     fs::write(&path, elsewhere).unwrap();
     assert_eq!(other.lock_state(), LockState::Unknown(elsewhere.to_owned()));
