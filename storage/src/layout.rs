@@ -39,38 +39,22 @@ pub(crate) const BALLAST_SCRATCH: &str = "spare-ballast-new";
 /// and then deletes it.
 pub const BACKUP_MARKER: &str = "backup-copy";
 
-/// The origin of a file that waits in `tmp/` to become a segment (see `stream::file_pool`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PoolFile {
-    /// A new file for the next segment.
-    Preallocated,
-    /// The file of a trimmed segment.
-    Trimmed,
-    /// The file of a trimmed segment that may be memory-mapped.
-    Mapped,
+/// The prefixes of the files that wait in `tmp/` to become segments (see `stream::file_pool`). Only
+/// earlier releases use the last.
+const POOL_PREFIXES: [&str; 3] = ["spare-", "spare-of-", "spare-mapped-"];
+
+/// `spare-00000000000000000007.wal`: a new file for that segment.
+pub(crate) fn preallocated_name(id: SegmentId) -> String {
+    format!("{}{}", POOL_PREFIXES[0], segment_name(id))
 }
 
-impl PoolFile {
-    /// `spare-of-00000000000000000007.wal`
-    pub(crate) fn name(self, id: SegmentId) -> String {
-        format!("{}{}", self.prefix(), segment_name(id))
-    }
+/// `spare-of-00000000000000000007.wal`: the file of that segment after its trim.
+pub(crate) fn trimmed_name(id: SegmentId) -> String {
+    format!("{}{}", POOL_PREFIXES[1], segment_name(id))
+}
 
-    /// Reverses [`Self::name`].
-    pub(crate) fn parse(name: &str) -> Option<Self> {
-        [Self::Preallocated, Self::Trimmed, Self::Mapped].into_iter().find(|kind| {
-            let segment = name.strip_prefix(kind.prefix()).and_then(classify_numbered);
-            matches!(segment, Some(Classified::Segment(_)))
-        })
-    }
-
-    const fn prefix(self) -> &'static str {
-        match self {
-            Self::Preallocated => "spare-",
-            Self::Trimmed => "spare-of-",
-            Self::Mapped => "spare-mapped-",
-        }
-    }
+pub(crate) fn is_pool_file(name: &str) -> bool {
+    POOL_PREFIXES.iter().any(|prefix| name.strip_prefix(prefix).and_then(segment_id).is_some())
 }
 
 /// `00000000000000000007.wal`
@@ -221,7 +205,7 @@ fn is_temporary(name: &str) -> bool {
     let is_number = |text: &str| text.parse::<u64>().is_ok_and(|number| number.to_string() == text);
     let is_copy = |name| classify_numbered(name).is_some() || SnapshotName::parse(name).is_some();
     classify_numbered(name).is_some()
-        || PoolFile::parse(name).is_some()
+        || is_pool_file(name)
         || BALLAST.contains(&name)
         || name == BALLAST_SCRATCH
         || name == BACKUP_MARKER

@@ -94,7 +94,6 @@ impl Drop for Engine {
         self.wal.request_thread.join();
         self.wal.scrub_thread.join();
         self.wal.snapshots.permit().revoke();
-        self.wal.deleter.delete_spare_files_in_use();
         debug_assert!(
             self.wal.health.check_poison().is_err(),
             "{} still accepts writes as its lock is released",

@@ -218,15 +218,8 @@ impl<'a> Committer<'a> {
             full @ Err(Error::Full { .. }) => full,
             other => Ok(other?),
         };
-        let mut preallocated = Vec::new();
         let keep = |name: &str, len| {
-            let writer = &mut *self.wal.writer();
-            let is_ballast = writer.space.ballast.claim(name, len);
-            let is_preallocated = !is_ballast && writer.file_pool().may_adopt(name, len);
-            if is_preallocated {
-                preallocated.push(name.to_owned());
-            }
-            is_ballast || is_preallocated || name == BACKUP_MARKER
+            self.wal.writer().space.ballast.claim(name, len) || name == BACKUP_MARKER
         };
         self.removed.extend(remove_temporary(&*self.wal.fs, Dir::Tmp, keep)?);
         if !self.found.temporary.is_empty() {
@@ -236,18 +229,11 @@ impl<'a> Committer<'a> {
         }
         if !self.wal.options.test_switches.omitted_sync.is(SyncPoint::FoundNames) {
             // DURABILITY: the listed directory entries may exist only in the page cache, but the
-            // successor will record their files as durable. Also, a preallocated file in `tmp/` may
-            // once have had a name in this directory.
+            // successor will record their files as durable.
             let synced = self.wal.fs.sync_dir(Dir::Root);
             result = result.and(synced.map_err(|e| Error::io("sync", self.wal.fs.root(), e)));
         }
-        if result.is_err() {
-            for name in preallocated {
-                self.wal.leftovers.add(Dir::Tmp, &name);
-            }
-            return result;
-        }
-        self.removed.extend(self.wal.writer().space.file_pool.adopt(preallocated));
+        result?;
         for id in self.replaced() {
             // A crash on a full disk may have interrupted the recycling of this replaced segment as
             // a standby file, so try again.

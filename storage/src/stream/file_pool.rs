@@ -14,9 +14,8 @@
 //! crash could leave a segment's name on another segment's data.
 //! INVARIANT: a file is not changed while this process can read it. Readers, the scrubber and
 //! the index writer keep a reference to the `Segment`, and `File::is_sole` detects mapped payloads.
-//! It also detects a second hard link, which belongs to a copy of the log. Mapped payloads can
-//! outlive the log and a later open cannot detect them, so it never adopts a file that may have any.
-//! Iterators can outlive it too, so a close deletes the files that they still read.
+//! It also detects a second hard link, which belongs to a copy of the log. Mapped payloads and
+//! iterators can outlive the log and a later open cannot detect them, so it recycles no older file.
 //! INVARIANT: the headers are zeroed first, so that another process that has the file open can
 //! detect the reuse (see `backup`).
 
@@ -27,10 +26,10 @@ use std::{
 
 use crate::{
     failures::report,
-    fs::{Access, Dir, File, Fs, SyncPoint, write_full},
-    layout::{PoolFile, SegmentId, segment_name},
+    fs::{Dir, File, Fs, SyncPoint, write_full},
+    layout::{SegmentId, segment_name, trimmed_name},
     metrics,
-    options::{Options, ReadMode},
+    options::Options,
     segment::{
         Segment,
         build::BlankFile,
@@ -98,10 +97,9 @@ pub(crate) struct TrimmedFile {
 
 impl TrimmedFile {
     /// Moves a trimmed segment's file to `tmp/`. Returns `None` if that fails.
-    fn new(fs: &dyn Fs, options: &Options, segment: &Arc<Segment>) -> Option<Self> {
+    fn new(fs: &dyn Fs, segment: &Arc<Segment>) -> Option<Self> {
         let id = segment.id();
-        let may_be_mapped = options.read_mode == ReadMode::Mapped;
-        let name = if may_be_mapped { PoolFile::Mapped } else { PoolFile::Trimmed }.name(id);
+        let name = trimmed_name(id);
         // DURABILITY: no sync here: the file is changed only after one.
         if let Err(e) = fs.rename((Dir::Root, &segment_name(id)), (Dir::Tmp, &name)) {
             report(fs, "recycle a segment", &e);
@@ -172,36 +170,6 @@ impl FilePool {
         self.ready.push(blank);
     }
 
-    /// Whether a file in `tmp/` is a pool file from an earlier open that may be overwritten.
-    pub(crate) fn may_adopt(&self, name: &str, len: u64) -> bool {
-        let is_spare = PoolFile::parse(name).is_some_and(|kind| kind != PoolFile::Mapped);
-        is_spare && len <= self.file_len_max && self.options.reuse_files > 0
-    }
-
-    /// Adopts files for which [`Self::may_adopt`] is true, whatever they contain. Deletes the
-    /// unusable ones and returns their names.
-    ///
-    /// DURABILITY: the caller has synced the root directory since listing them, because one of them
-    /// may have had a segment's name there.
-    pub(crate) fn adopt(&mut self, names: Vec<String>) -> Vec<String> {
-        let mut deleted = Vec::new();
-        for name in names {
-            if self.ready.len() < self.capacity()
-                && let Ok(Some(blank)) = recycle_leftover(&*self.fs, &name).inspect_err(|e| {
-                    tracing::debug!(name, error = %e, "cannot recycle a file in tmp/; deleting it");
-                })
-            {
-                self.ready.push(blank);
-            } else {
-                remove(&*self.fs, &name);
-                deleted.push(format!("tmp/{name}"));
-            }
-        }
-        // Use the file with the most written blocks first.
-        self.ready.sort_by_key(|blank| blank.len);
-        deleted
-    }
-
     /// Moves a trimmed segment's file to `tmp/` for recycling.
     /// Returns false if the caller should delete the file instead.
     pub(crate) fn recycle(&mut self, segment: &Arc<Segment>) -> bool {
@@ -220,7 +188,7 @@ impl FilePool {
             };
             self.waiting.remove(at).delete(&*self.fs, &self.options, Pace::AtOnce);
         }
-        let Some(file) = TrimmedFile::new(&*self.fs, &self.options, segment) else { return false };
+        let Some(file) = TrimmedFile::new(&*self.fs, segment) else { return false };
         self.waiting.push(file);
         let count = self.waiting.len();
         debug_assert!(count <= self.options.reuse_files, "{count} trimmed files exceed the limit");
@@ -314,31 +282,16 @@ pub(crate) fn reuse(
     None
 }
 
-/// Recycles a file that an earlier process left in `tmp/`. Returns `None` if its written length is
-/// unknown or it has another hard link: after a power cut during a rename, that link may be the
-/// newest segment.
-fn recycle_leftover(fs: &dyn Fs, name: &str) -> io::Result<Option<BlankFile>> {
-    let file = fs.open(Dir::Tmp, name, Access::ReadWrite)?;
-    let len = file.written()?.filter(|len| *len > BATCHES_OFFSET);
-    len.map_or(Ok(None), |len| clear_headers(name, file, len))
-}
-
 /// Recycles the file of `segment`. Returns `None` if it still has a reader or another hard link.
 fn recycle_segment(name: &str, segment: Arc<Segment>) -> io::Result<Option<BlankFile>> {
     let Some(segment) = Arc::into_inner(segment) else { return Ok(None) };
     let len = segment.preallocated_len();
     let file = segment.into_file();
-    if Arc::strong_count(&file) > 1 { Ok(None) } else { clear_headers(name, file, len) }
-}
-
-/// Zeroes the headers, so that a process that opened the file under its old name detects the reuse.
-/// Returns `None` if the file is mapped or has another hard link.
-fn clear_headers(name: &str, file: Arc<dyn File>, len: u64) -> io::Result<Option<BlankFile>> {
-    assert_eq!(Arc::strong_count(&file), 1, "tmp/{name} is recycled while it has a reader");
-    if !file.is_sole()? {
+    if Arc::strong_count(&file) > 1 || !file.is_sole()? {
         tracing::debug!(name, "cannot recycle a file that has another name or a reader");
         return Ok(None);
     }
+    // A process that opened the file under its old name detects the reuse by its zeroed headers.
     write_full(&*file, zeros(usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize")), 0)?;
     Ok(Some(BlankFile { name: name.to_owned(), file, len, recycled: true }))
 }

@@ -20,7 +20,7 @@ use crate::{
     core::{Core, Writer},
     error::{Error, Result},
     fs::{Dir, SyncPoint, lock_unpoisoned as lock, paced::IO_STEP},
-    layout::{PoolFile, SegmentId},
+    layout::{SegmentId, preallocated_name},
     segment::{FILL_STEP, build::BlankFile, deleted::Pace, fill},
     space::disk::DiskState,
     stream::{
@@ -169,7 +169,7 @@ impl Preallocator {
         let next = match &mut self.partial {
             Some(next) => next,
             None => {
-                let name = PoolFile::Preallocated.name(core.writer().stream.active().id() + 1);
+                let name = preallocated_name(core.writer().stream.active().id() + 1);
                 // DURABILITY: no directory sync: the next open cleans up leftovers in tmp/.
                 let next = self.replace_partial(core, BlankFile::create(&*core.fs, name)?);
                 result = next.file.allocate(allocated_for(1));

@@ -440,7 +440,6 @@ impl Checker {
         let mut mode = lock(&self.mode).clone();
         mode.rotate();
         let options = mode.apply(options()).carry(self.opts.replace_tail || is_bounded(&fs));
-        // With recycling enabled, the open adopts the files that it finds in tmp/.
         let options = options.reuse_files(usize::from(self.opts.recycle) * 2);
         let opened = catch_panic(|| Ok(Log::open_on(Arc::new(fs), options)));
         opened.map_err(|why| Found { broken: format!("open {why}"), state: describe(&found, None) })

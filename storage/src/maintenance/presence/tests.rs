@@ -135,7 +135,7 @@ fn a_prepared_file_that_was_changed_does_not_become_a_segment() {
         let mut log = Log::create(dir.path(), options().recent_max(0)).unwrap();
         (0..3).for_each(|_| write(&mut log).unwrap());
         (0..2).for_each(|_| log.run_worker(SECOND));
-        let prepared = dir.path().join("tmp").join(crate::layout::PoolFile::Preallocated.name(2));
+        let prepared = dir.path().join("tmp").join(crate::layout::preallocated_name(2));
         assert!(prepared.exists());
         change(&prepared);
         log.rotate_now().unwrap();

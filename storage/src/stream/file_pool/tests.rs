@@ -20,7 +20,7 @@ use crate::{
         write_full,
     },
     inspect::{VerifyOptions, verify},
-    layout::{PoolFile, segment_name},
+    layout::{segment_name, trimmed_name},
     segment::{header::SegmentHeader, verdict::Verdict},
 };
 
@@ -273,7 +273,7 @@ fn an_open_copies_the_batches_in_the_block_whose_writeback_a_marker_has_caused()
 }
 
 #[test]
-fn an_open_recycles_a_file_that_was_left_in_tmp() {
+fn an_open_deletes_the_files_that_were_left_in_tmp() {
     for reuse_files in [0, 2] {
         let fs = SimFs::new(1);
         let mut log = create(&fs, options());
@@ -285,9 +285,7 @@ fn an_open_recycles_a_file_that_was_left_in_tmp() {
         assert_eq!(pool_files(&fs).len(), 2);
         let options = options().reuse_files(reuse_files);
         let (log, report) = Log::open_on(Arc::new(fs.clone()), options.clone()).unwrap();
-        // The first file became the active segment. The second stays in the pool.
-        assert_eq!(header(&fs, active_id(&log)).recycled, reuse_files > 0, "{report}");
-        assert_eq!(pool_files(&fs).len(), usize::from(reuse_files > 0));
+        assert!(!header(&fs, active_id(&log)).recycled && pool_files(&fs).is_empty(), "{report}");
         assert!(report.is_clean() && log.next_log_index() == next, "{report}");
         assert_readable(&log);
         drop(log);
@@ -310,32 +308,25 @@ fn an_open_does_not_recycle_a_file_that_an_iterator_of_an_earlier_open_reads() {
             log.sync().unwrap();
         }
     };
-    for unlink_fails in [false, true] {
-        let fs = SimFs::new(1);
-        let mut log = create(&fs, options.clone());
-        append_until(&mut log, 2);
-        let kept = log.next_log_index();
-        append_until(&mut log, 4);
-        let mut entries = log.entries(1..kept, u64::MAX).zip(1..);
-        assert!(entries.next().unwrap().0.is_ok());
-        log.trim_prefix(kept).unwrap();
-        log.reclaim().unwrap();
-        assert_eq!(pool_files(&fs).len(), 1);
-        if unlink_fails {
-            let when = When::Kind(Call::Unlink, fs.count(Call::Unlink));
-            fs.inject(Fault::once(when, Effect::Fail(EIO)));
-        }
-        drop(log);
-        assert_eq!(pool_files(&fs).len(), usize::from(unlink_fails));
-        let (mut log, _) = Log::open_on(Arc::new(fs), options.clone()).unwrap();
-        append_until(&mut log, 8);
-        let mut next = 2;
-        for (entry, index) in entries.map_while(|(entry, index)| Some((entry.ok()?, index))) {
-            assert!(entry.payload == payload(index), "entry {index}");
-            next += 1;
-        }
-        assert_eq!(next < kept, unlink_fails);
+    let fs = SimFs::new(1);
+    let mut log = create(&fs, options.clone());
+    append_until(&mut log, 2);
+    let kept = log.next_log_index();
+    append_until(&mut log, 4);
+    let mut entries = log.entries(1..kept, u64::MAX).zip(1..);
+    assert!(entries.next().unwrap().0.is_ok());
+    log.trim_prefix(kept).unwrap();
+    log.reclaim().unwrap();
+    assert_eq!(pool_files(&fs).len(), 1);
+    drop(log);
+    let (mut log, _) = Log::open_on(Arc::new(fs), options.clone()).unwrap();
+    append_until(&mut log, 8);
+    let mut next = 2;
+    for (entry, index) in entries.map_while(|(entry, index)| Some((entry.ok()?, index))) {
+        assert!(entry.payload == payload(index), "entry {index}");
+        next += 1;
     }
+    assert_eq!(next, kept);
 }
 
 /// After a power cut during a rename, the newest segment may still have a hard link in `tmp/`.
@@ -346,7 +337,7 @@ fn an_open_does_not_recycle_a_file_with_another_hard_link() {
     fill(&mut log);
     let (newest, next) = (segment_name(active_id(&log)), log.next_log_index());
     drop(log);
-    let link = PoolFile::Trimmed.name(1);
+    let link = trimmed_name(1);
     fs.link((Dir::Root, &newest), (Dir::Tmp, &link)).unwrap();
     let before = fs.read_file(Dir::Root, &newest).unwrap();
     let (log, report) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
@@ -354,22 +345,6 @@ fn an_open_does_not_recycle_a_file_with_another_hard_link() {
     assert!(fs.read_file(Dir::Root, &newest).is_none_or(|bytes| bytes == before));
     assert_eq!(log.next_log_index(), next);
     assert_readable(&log);
-}
-
-/// Data after a hole means that the file's written length is unknown.
-#[test]
-fn an_open_does_not_recycle_a_sparse_file() {
-    let fs = SimFs::new(1);
-    drop(create(&fs, options()));
-    let [dense, sparse] = [1, 2].map(|id| PoolFile::Preallocated.name(id));
-    for (name, from) in [(&dense, 0), (&sparse, 32 << 10)] {
-        let file = fs.create(Dir::Tmp, name).unwrap();
-        file.allocate(64 << 10).unwrap();
-        file.write_at(&[7; 16 << 10], from).unwrap();
-    }
-    let (_log, report) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
-    assert!(report.removed.contains(&format!("tmp/{sparse}")), "{report}");
-    assert!(report.reused_file || header(&fs, 2).recycled);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::{
         Fs,
         sim::{Call, SimFs},
     },
+    layout::is_pool_file,
 };
 
 const MIB: u64 = 1 << 20;
@@ -308,7 +309,7 @@ fn a_partial_file_counts_against_the_limit_of_the_pool() {
         log.run_worker(Duration::ZERO);
     }
     let mut files = fs.names(Dir::Tmp);
-    files.retain(|name| PoolFile::parse(name).is_some());
+    files.retain(|name| is_pool_file(name));
     assert_eq!(files.len(), 2, "{files:?}");
 }
 
@@ -329,7 +330,7 @@ fn a_write_gets_the_space_of_a_partial_file() {
             append_synced(&mut log, SMALL, 1);
             log.run_worker(Duration::ZERO);
         }
-        let is_next_file = |name: &String| PoolFile::parse(name).is_some();
+        let is_next_file = |name: &String| is_pool_file(name);
         assert!(fs.names(Dir::Tmp).iter().any(is_next_file));
         while log.next_log_index() < 190 {
             let mut batch = Batch::new();
