@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// A file in `tmp/` that will become a segment.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct BlankFile {
     pub(crate) name: String,
     pub(crate) file: Arc<dyn File>,

@@ -26,7 +26,7 @@ use std::{
 
 use crate::{
     failures::report,
-    fs::{Dir, File, Fs, SyncPoint, write_full},
+    fs::{Dir, Fs, SyncPoint, write_full},
     layout::{SegmentId, segment_name, trimmed_name},
     metrics,
     options::Options,
@@ -50,40 +50,9 @@ pub(crate) struct FilePool {
     ready: Vec<BlankFile>,
     /// Files of trimmed segments, oldest first.
     waiting: Vec<TrimmedFile>,
-    /// The file that the background worker is preparing. The worker does its I/O without a lock, so
-    /// it must ask whether the file has been released meanwhile.
-    pub(crate) partial: FileInUse,
-}
-
-/// The name and a handle of a file that another thread writes without the writer lock, if any.
-#[derive(Debug, Default)]
-pub(crate) struct FileInUse(Option<(String, Arc<dyn File>)>);
-
-impl FileInUse {
-    /// Records the file, so that a full disk can take its space.
-    pub(crate) fn begin(&mut self, blank: &BlankFile) {
-        debug_assert!(!self.exists(), "tmp/{} displaces a file in use", blank.name);
-        self.0 = Some((blank.name.clone(), Arc::clone(&blank.file)));
-    }
-
-    pub(crate) const fn exists(&self) -> bool {
-        self.0.is_some()
-    }
-
-    /// Leaves the file to the thread that writes it. Returns false if it has been released.
-    pub(crate) fn end(&mut self) -> bool {
-        self.0.take().is_some()
-    }
-
-    /// Deletes the file. Returns false if there was none.
-    pub(crate) fn release(&mut self, fs: &dyn Fs) -> bool {
-        let Some((name, file)) = self.0.take() else { return false };
-        remove(fs, &name);
-        // If this fails, the space is freed once the other thread has closed the file.
-        // DURABILITY: no sync, because nothing depends on the file.
-        let _ = file.truncate(0);
-        true
-    }
+    /// The file that the background worker is preparing. The worker writes to a clone without a
+    /// lock, so it must check whether the file has been released meanwhile.
+    pub(crate) partial: Option<BlankFile>,
 }
 
 /// The file of a trimmed segment.
@@ -96,19 +65,6 @@ pub(crate) struct TrimmedFile {
 }
 
 impl TrimmedFile {
-    /// Moves a trimmed segment's file to `tmp/`. Returns `None` if that fails.
-    fn new(fs: &dyn Fs, segment: &Arc<Segment>) -> Option<Self> {
-        let id = segment.id();
-        let name = trimmed_name(id);
-        // DURABILITY: no sync here: the file is changed only after one.
-        if let Err(e) = fs.rename((Dir::Root, &segment_name(id)), (Dir::Tmp, &name)) {
-            report(fs, "recycle a segment", &e);
-            remove(fs, &name);
-            return None;
-        }
-        Some(Self { name, segment: Arc::clone(segment), is_synced: false })
-    }
-
     pub(crate) fn delete(self, fs: &dyn Fs, options: &Options, pace: Pace) {
         remove(fs, &self.name);
         let file = Arc::clone(&self.segment.file);
@@ -130,7 +86,7 @@ impl FilePool {
             file_len_max: options.segment_size,
             ready: Vec::new(),
             waiting: Vec::new(),
-            partial: FileInUse::default(),
+            partial: None,
         }
     }
 
@@ -146,7 +102,7 @@ impl FilePool {
     pub(crate) fn disk_len(&self) -> u64 {
         let ready: u64 = self.ready.iter().map(|blank| blank.len).sum();
         let waiting: u64 = self.waiting.iter().map(|file| file.segment.disk_len()).sum();
-        let partial = if self.partial.exists() { self.options.segment_size } else { 0 };
+        let partial = if self.partial.is_some() { self.options.segment_size } else { 0 };
         ready + waiting + partial
     }
 
@@ -188,8 +144,15 @@ impl FilePool {
             };
             self.waiting.remove(at).delete(&*self.fs, &self.options, Pace::AtOnce);
         }
-        let Some(file) = TrimmedFile::new(&*self.fs, segment) else { return false };
-        self.waiting.push(file);
+        let name = trimmed_name(segment.id());
+        // DURABILITY: no sync here: the file is changed only after one.
+        if let Err(e) = self.fs.rename((Dir::Root, &segment_name(segment.id())), (Dir::Tmp, &name))
+        {
+            report(&*self.fs, "recycle a segment", &e);
+            remove(&*self.fs, &name);
+            return false;
+        }
+        self.waiting.push(TrimmedFile { name, segment: Arc::clone(segment), is_synced: false });
         let count = self.waiting.len();
         debug_assert!(count <= self.options.reuse_files, "{count} trimmed files exceed the limit");
         true
@@ -204,16 +167,16 @@ impl FilePool {
 
     /// Records a directory sync that covers the renames of the segments up to `newest`.
     pub(crate) fn synced(&mut self, newest: SegmentId) {
-        let synced = self.waiting.iter_mut().filter(|file| file.segment.id() <= newest);
-        for file in synced {
+        for file in self.waiting.iter_mut().filter(|file| file.segment.id() <= newest) {
             file.is_synced = true;
         }
     }
 
-    /// Takes the trimmed files by which the pool exceeds its limit, if `preparing` more files count
+    /// Takes the trimmed files by which the pool exceeds its limit. A recycled partial file counts
     /// as part of it. A file that has a reader does not count, because deleting it frees nothing.
-    pub(crate) fn take_excess(&mut self, preparing: usize) -> Vec<TrimmedFile> {
-        let mut places = self.ready.len() + preparing..self.capacity();
+    pub(crate) fn take_excess(&mut self) -> Vec<TrimmedFile> {
+        let mut places =
+            self.ready.len() + usize::from(self.has_recycled_partial())..self.capacity();
         let is_excess = |file: &mut TrimmedFile| !file.has_reader() && places.next().is_none();
         self.waiting.extract_if(.., is_excess).collect()
     }
@@ -226,7 +189,21 @@ impl FilePool {
             empty(&*blank.file);
         }
         self.waiting.drain(..).for_each(|file| file.delete(&*self.fs, &self.options, Pace::AtOnce));
-        self.partial.release(&*self.fs) || had_files
+        self.release_partial() || had_files
+    }
+
+    /// Deletes the partial file. Returns false if there was none.
+    pub(crate) fn release_partial(&mut self) -> bool {
+        let Some(BlankFile { name, file, .. }) = self.partial.take() else { return false };
+        remove(&*self.fs, &name);
+        // If this fails, the space is freed once the worker has closed the file.
+        // DURABILITY: no sync, because nothing depends on the file.
+        let _ = file.truncate(0);
+        true
+    }
+
+    pub(crate) fn has_recycled_partial(&self) -> bool {
+        self.partial.as_ref().is_some_and(|file| file.recycled)
     }
 
     /// Takes the oldest file that may be overwritten.

@@ -24,7 +24,7 @@ use crate::{
     segment::{FILL_STEP, build::BlankFile, deleted::Pace, fill},
     space::disk::DiskState,
     stream::{
-        file_pool::{FilePool, reuse},
+        file_pool::reuse,
         zeros::{FILL_RATE_MAX, ZERO_STEP_MAX},
     },
 };
@@ -55,13 +55,9 @@ impl Preallocation {
 
     /// Frees the space of a partial file, which the worker may have allocated just now.
     pub(super) fn release(&self) {
-        let core = &*self.core;
-        let mut preallocator = lock(&self.preallocator);
+        let _preallocator = lock(&self.preallocator);
         // An appender can outlive the directory lock, and its write then fails too.
-        let _ = core.snapshots.permit().run(|| {
-            preallocator.release(core);
-            Ok(())
-        });
+        let _ = self.core.snapshots.permit().run(|| Ok(release_partial(&self.core)));
     }
 
     /// Stops the worker at its next [`Self::run`], until the result is dropped.
@@ -74,9 +70,7 @@ impl Preallocation {
 /// The progress on the file for the next segment.
 #[derive(Debug, Default)]
 struct Preallocator {
-    /// A partly zero-filled file for the next segment. The file pool may release it at any time.
-    partial: Option<BlankFile>,
-    /// How much of that file should be zero-filled by now.
+    /// How much of `FilePool::partial` should be zero-filled by now.
     due_len: u64,
     /// The active segment and its write offset when `due_len` was last updated.
     position: (SegmentId, u64),
@@ -88,17 +82,16 @@ impl Preallocator {
     /// Runs all preallocation tasks. If the log is idle, `idle_after` is the number of writes so
     /// far, from which this call detects that writes have resumed.
     fn run(&mut self, core: &Core, idle_after: Option<u64>) {
-        if core.writer().space.is_full() {
-            self.release(core);
+        if core.is_full() {
+            release_partial(core);
             return;
         }
-        self.forget_released(core);
         if core.health.is_halted() {
             return;
         }
         zero_fill_active(core);
-        core.report("recycle a segment", self.recycle_trimmed(core));
-        self.delete_excess(core);
+        core.report("recycle a segment", recycle_trimmed(core));
+        delete_excess(core);
         // The tasks above can take long enough for the writer to resume.
         let is_idle = idle_after == Some(core.write_count());
         // A segment that many groups have lengthened is too costly to keep for writes that may not come.
@@ -110,54 +103,6 @@ impl Preallocator {
         core.report("preallocate the next segment", self.prepare_next_file(core, is_idle));
     }
 
-    /// Prepares the next file from a trimmed segment, if there is one, to avoid zero-filling.
-    fn recycle_trimmed(&mut self, core: &Core) -> Result<()> {
-        let newest = core.writer().space.file_pool.wants_sync();
-        if let Some(newest) = newest {
-            // DURABILITY: the removal of the old names, before the files are overwritten.
-            if !core.options.test_switches.omitted_sync.is(SyncPoint::LostName) {
-                core.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", core.fs.root(), e))?;
-            }
-            core.writer().space.file_pool.synced(newest);
-        }
-        if self.has_recycled_partial() || core.writer().space.file_pool.is_ready() {
-            return Ok(());
-        }
-        let next = || core.writer().space.file_pool.take_recyclable();
-        let Some(blank) = reuse(&*core.fs, next) else { return Ok(()) };
-        let mut writer = core.writer();
-        // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
-        if blank.len >= writer.stream.segment_len() || writer.stream.has_large_syncs() {
-            writer.space.file_pool.put(blank);
-        } else {
-            drop(writer);
-            self.replace_partial(core, blank);
-        }
-        Ok(())
-    }
-
-    fn has_recycled_partial(&self) -> bool {
-        self.partial.as_ref().is_some_and(|file| file.recycled)
-    }
-
-    /// Enforces `Options::reuse_files`. The pool accepts trimmed files without knowing of the
-    /// partial file. A new one stays while there is room for it, so that a log whose trims come late
-    /// in each segment continues it instead of starting another.
-    fn delete_excess(&mut self, core: &Core) {
-        let is_recycled = self.has_recycled_partial();
-        let mut writer = core.writer();
-        let pool = &mut writer.space.file_pool;
-        let excess = pool.take_excess(usize::from(is_recycled));
-        let is_displaced = !is_recycled && pool.is_ready() && !pool.has_room();
-        drop(writer);
-        if is_displaced {
-            self.release(core);
-        }
-        for file in excess {
-            file.delete(&*core.fs, &core.options, Pace::Steps);
-        }
-    }
-
     /// Zero-fills the file for the next rotation as far as it is due. A sync of batches waits for
     /// the device's queue, so only one short piece is in it at a time.
     fn prepare_next_file(&mut self, core: &Core, idle: bool) -> Result<()> {
@@ -166,18 +111,19 @@ impl Preallocator {
         // A long segment's file is allocated as the zeros reach it, in steps of the usual length.
         let allocated_for = |end: u64| end.next_multiple_of(core.options.segment_size).min(len);
         let mut result = Ok(());
-        let next = match &mut self.partial {
+        let mut next = match partial(core) {
             Some(next) => next,
             None => {
                 let name = preallocated_name(core.writer().stream.active().id() + 1);
                 // DURABILITY: no directory sync: the next open cleans up leftovers in tmp/.
-                let next = self.replace_partial(core, BlankFile::create(&*core.fs, name)?);
+                let next = BlankFile::create(&*core.fs, name)?;
+                core.writer().space.file_pool.partial = Some(next.clone());
                 result = next.file.allocate(allocated_for(1));
                 next
             }
         };
         let writes = core.write_count();
-        let may_continue = || !core.worker_wake.is_stopped() && !is_released(core);
+        let may_continue = || !core.worker_wake.is_stopped() && partial(core).is_some();
         while result.is_ok() && next.len < target.min(len) && may_continue() {
             let Some(piece_len) = claim_piece(core, idle.then_some(writes)) else { break };
             let from = next.len;
@@ -200,9 +146,17 @@ impl Preallocator {
                 zero_fill_active(core);
             }
         }
-        let path = || core.fs.root().join(Dir::Tmp.name()).join(&next.name);
-        let result = result.map_err(|e| Error::io("prepare", path(), e));
-        self.finish_or_discard(core, result)
+        if let Err(e) = result {
+            let error = Error::io("prepare", core.fs.file_path(Dir::Tmp, &next.name), e);
+            // The failure of a file that the pool has released meanwhile does not matter.
+            return if release_partial(core) { Err(error) } else { Ok(()) };
+        }
+        let Writer { space, stream, .. } = &mut *core.writer();
+        match space.file_pool.partial.take() {
+            Some(_) if next.len >= stream.segment_len() => space.file_pool.put(next),
+            partial => space.file_pool.partial = partial.and(Some(next)),
+        }
+        Ok(())
     }
 
     /// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
@@ -215,7 +169,9 @@ impl Preallocator {
         let active = stream.active().id();
         let end = stream.offsets().end();
         let (last_active, last_end) = std::mem::replace(&mut self.position, (active, end));
-        if active != last_active && self.partial.is_none() {
+        // If zeros were due, their file is complete or released. Another one starts from nothing.
+        let was_due = self.due_len >= IO_STEP.min(stream.segment_len());
+        if (was_due || active != last_active) && space.file_pool.partial.is_none() {
             self.due_len = 0;
         }
         // Skip zero-filling if each sync flushes many bytes: it writes every byte twice. A pause is
@@ -247,66 +203,60 @@ impl Preallocator {
         let due = if self.due_len >= size { size } else { self.due_len / IO_STEP * IO_STEP };
         (due > 0).then_some(due)
     }
+}
 
-    /// Deletes the partial file if work on it failed, and adds it to the pool if it is complete.
-    fn finish_or_discard(&mut self, core: &Core, result: Result<()>) -> Result<()> {
-        if self.forget_released(core) {
-            return Ok(());
+/// Prepares the next file from a trimmed segment, if there is one, to avoid zero-filling.
+fn recycle_trimmed(core: &Core) -> Result<()> {
+    let newest = core.writer().space.file_pool.wants_sync();
+    if let Some(newest) = newest {
+        // DURABILITY: the removal of the old names, before the files are overwritten.
+        if !core.options.test_switches.omitted_sync.is(SyncPoint::LostName) {
+            core.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", core.fs.root(), e))?;
         }
-        if result.is_err() {
-            self.release(core);
-        } else if self.partial.as_ref().is_some_and(|file| file.len >= core.segment_len()) {
-            self.finish(&mut core.writer().space.file_pool);
-        }
-        result
+        core.writer().space.file_pool.synced(newest);
     }
-
-    /// Makes the partial file ready for use, unless the pool has released it.
-    fn finish(&mut self, pool: &mut FilePool) {
-        if let Some(file) = self.partial.take()
-            && pool.partial.end()
-        {
-            pool.put(file);
-        }
-    }
-
-    /// Deletes the partial file. Work on another file starts from nothing, at the pace of the writer.
-    fn release(&mut self, core: &Core) {
-        if !is_released(core) {
-            core.with_space(|space, _| space.file_pool.partial.release(&*core.fs));
-        }
-        self.partial = None;
-        self.due_len = 0;
-    }
-
-    /// Closes the partial file if the pool has released it, and returns whether it has.
-    fn forget_released(&mut self, core: &Core) -> bool {
-        let is_released = self.partial.is_some() && is_released(core);
-        if is_released {
-            self.release(core);
-        }
-        is_released
-    }
-
-    /// Makes `blank` the partial file, and deletes the previous one.
-    fn replace_partial(&mut self, core: &Core, blank: BlankFile) -> &mut BlankFile {
-        let mut writer = core.writer();
-        let is_previous_named = writer.space.file_pool.partial.end();
-        writer.space.file_pool.partial.begin(&blank);
+    let next = || {
+        let pool = &mut core.writer().space.file_pool;
+        if pool.has_recycled_partial() || pool.is_ready() { None } else { pool.take_recyclable() }
+    };
+    let Some(blank) = reuse(&*core.fs, next) else { return Ok(()) };
+    let mut writer = core.writer();
+    // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
+    if blank.len >= writer.stream.segment_len() || writer.stream.has_large_syncs() {
+        writer.space.file_pool.put(blank);
+    } else if let Some(previous) = writer.space.file_pool.partial.replace(blank) {
         drop(writer);
-        if let Some(previous) = self.partial.take()
-            && is_previous_named
-        {
-            // DURABILITY: no sync: the next open deletes leftovers in tmp/.
-            let _ = core.fs.unlink(Dir::Tmp, &previous.name);
-        }
-        self.partial.insert(blank)
+        // DURABILITY: no sync: the next open deletes leftovers in tmp/.
+        let _ = core.fs.unlink(Dir::Tmp, &previous.name);
+    }
+    Ok(())
+}
+
+/// Enforces `Options::reuse_files`. The pool accepts trimmed files without counting the partial
+/// file. A new one stays while there is room for it, so that a log whose trims come late in each
+/// segment continues it instead of starting another.
+fn delete_excess(core: &Core) {
+    let mut writer = core.writer();
+    let pool = &mut writer.space.file_pool;
+    let excess = pool.take_excess();
+    let is_displaced = !pool.has_recycled_partial() && pool.is_ready() && !pool.has_room();
+    drop(writer);
+    if is_displaced {
+        release_partial(core);
+    }
+    for file in excess {
+        file.delete(&*core.fs, &core.options, Pace::Steps);
     }
 }
 
-/// Whether the pool has no partial file. If the worker has one, it was deleted to free space.
-fn is_released(core: &Core) -> bool {
-    !core.writer().space.file_pool.partial.exists()
+/// Returns the partial file, unless there is none or it was deleted to free space.
+fn partial(core: &Core) -> Option<BlankFile> {
+    core.writer().space.file_pool.partial.clone()
+}
+
+/// Deletes the partial file. Returns false, without taking the lock for slow I/O, if there is none.
+fn release_partial(core: &Core) -> bool {
+    partial(core).is_some() && core.slow_writer().space.file_pool.release_partial()
 }
 
 /// How many zeros may be written to the next file now, if any. A log that was idle after

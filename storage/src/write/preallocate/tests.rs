@@ -62,7 +62,7 @@ fn the_next_file_is_filled_at_the_pace_of_the_writer_and_synced_once() {
     fill_to(&mut log, MIB / 4);
     for idle in [false, true] {
         preallocator.prepare_next_file(log.wal(), idle).unwrap();
-        assert!(preallocator.partial.is_none(), "too early");
+        assert!(partial(log.wal()).is_none(), "too early");
     }
     let (most, syncs) = fill_next_file(&fs, &mut log, &mut preallocator);
     assert!(most <= WRITES_PER_STEP && syncs == 1, "{most} writes in one round, {syncs} syncs");
@@ -74,7 +74,7 @@ fn a_start_after_large_syncs_raises_the_pace_without_a_burst() {
     let mut preallocator = Preallocator::default();
     append_synced(&mut log, LARGE, 14);
     preallocator.run(log.wal(), None);
-    assert!(preallocator.partial.is_none());
+    assert!(partial(log.wal()).is_none());
     append_synced(&mut log, 100, 16);
     let (most, syncs) = fill_next_file(&fs, &mut log, &mut preallocator);
     assert!(most <= WRITES_PER_STEP && syncs == 1, "{most} writes in one round, {syncs} syncs");
@@ -93,7 +93,7 @@ fn a_start_near_the_end_of_the_segment_causes_no_burst() {
         assert!(fs.count(Call::Write) - before <= WRITES_PER_STEP);
         append_synced(&mut log, SMALL, 1);
     }
-    assert!(preallocator.partial.is_some());
+    assert!(partial(log.wal()).is_some());
 }
 
 #[test]
@@ -367,7 +367,7 @@ fn nearly_full(is_complete: bool) -> (SimFs, Groups, Log) {
     }
     let writer = log.wal().writer();
     let pool = &writer.space.file_pool;
-    assert_eq!((pool.is_ready(), pool.partial.exists()), (is_complete, !is_complete));
+    assert_eq!((pool.is_ready(), pool.partial.is_some()), (is_complete, !is_complete));
     drop(writer);
     fs.set_capacity(Some(fs.used() + MIB / 16));
     (fs, groups, log)
@@ -381,7 +381,7 @@ fn a_partial_file_gives_up_its_space_like_a_complete_one() {
         groups.add_all(1..600).unwrap();
         // The worker must not continue with the released file.
         log.run_worker(Duration::from_secs(1));
-        assert!(!log.wal().writer().space.file_pool.partial.exists());
+        assert!(!log.wal().writer().space.file_pool.partial.is_some());
 
         let (fs, _groups, mut log) = nearly_full(is_complete);
         fs.set_capacity(Some(fs.used() + 2 * MIB));
