@@ -83,16 +83,11 @@ impl Codec {
         log_id: LogId,
         path: &Path,
     ) -> Result<Self> {
-        if !encoding.directory_mode().is_supported() {
-            return Err(Error::NewerFormat {
-                path: path.into(),
-                found: format!(
-                    "features {:#x} ({})",
-                    encoding.features(),
-                    encoding.directory_mode()
-                ),
-                supported: format!("features {SUPPORTED_FEATURES:#x}"),
-            });
+        let mode = encoding.directory_mode();
+        if !mode.is_supported() {
+            let found = format!("features {:#x} ({mode})", encoding.features());
+            let supported = format!("features {SUPPORTED_FEATURES:#x}");
+            return Err(Error::NewerFormat { path: path.into(), found, supported });
         }
         let scheme = match encoding {
             Encoding::Encrypted(block) => {
@@ -255,9 +250,11 @@ impl Codec {
         context: Context,
         stored: &Bytes,
     ) -> Result<Bytes, InvalidEnvelope> {
-        let Scheme::Encrypted(keys) = &self.scheme else { return Ok(stored.clone()) };
-        let (value, is_lz4) = Decryptor::default().decrypt(&keys.envelope, context, stored)?;
-        if is_lz4 { Err(InvalidEnvelope) } else { Ok(value.into()) }
+        if self.mode() != Mode::Encrypted {
+            return Ok(stored.clone());
+        }
+        let mut envelope = stored.to_vec();
+        self.decrypt_in_place(context, &mut envelope).map(|()| content_of(envelope))
     }
 
     /// Like [`Codec::encrypt`], for a value that has room for the rest of its envelope around it.
@@ -274,11 +271,16 @@ impl Codec {
         context: Context,
         envelope: &mut [u8],
     ) -> Result<(), InvalidEnvelope> {
-        if let Scheme::Encrypted(keys) = &self.scheme {
-            Decryptor::default().decrypt_in_place(&keys.envelope, context, envelope)?;
-        }
-        Ok(())
+        let Scheme::Encrypted(keys) = &self.scheme else { return Ok(()) };
+        let (_, is_lz4) = Decryptor::default().decrypt(&keys.envelope, context, envelope)?;
+        if is_lz4 { Err(InvalidEnvelope) } else { Ok(()) }
     }
+}
+
+/// Returns the content of an envelope that was decrypted in place.
+fn content_of(envelope: Vec<u8>) -> Bytes {
+    let end = envelope.len() - TAG_LEN;
+    Bytes::from(envelope).slice(ENCRYPTED_PREFIX_LEN..end)
 }
 
 fn check_supported(settings: &Settings) -> Result<()> {
@@ -331,13 +333,10 @@ impl Decoder {
             (Scheme::Compressed, [FORMAT_LZ4, content @ ..]) => decompress(content)?,
             (Scheme::Compressed, _) => return Err(InvalidEnvelope),
             (Scheme::Encrypted(keys), envelope) => {
-                match self.decryptor.decrypt(
-                    &keys.envelope,
-                    Context::entry(log_id, id),
-                    envelope,
-                )? {
-                    (content, true) => decompress(&content)?,
-                    (payload, false) => return Ok(payload.into()),
+                let (context, mut envelope) = (Context::entry(log_id, id), envelope.to_vec());
+                match self.decryptor.decrypt(&keys.envelope, context, &mut envelope)? {
+                    (content, true) => decompress(content)?,
+                    (_, false) => return Ok(content_of(envelope)),
                 }
             }
         };

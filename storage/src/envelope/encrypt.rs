@@ -131,56 +131,24 @@ pub(super) struct Decryptor {
 }
 
 impl Decryptor {
-    /// Decrypts a copy of an envelope's content. Also returns whether the content is compressed.
-    pub(super) fn decrypt(
-        &mut self,
-        key: &Xaes,
-        context: Context,
-        envelope: &[u8],
-    ) -> Result<(Vec<u8>, bool), InvalidEnvelope> {
-        let (prefix, rest) = envelope.split_first_chunk().ok_or(InvalidEnvelope)?;
-        let (content, tag) = rest.split_last_chunk().ok_or(InvalidEnvelope)?;
-        let mut content = content.to_vec();
-        self.decrypt_parts(key, context, Parts { prefix, content: &mut content, tag })?;
-        Ok((content, prefix[0] & FORMAT_LZ4 != 0))
-    }
-
-    /// Decrypts an envelope that must not be compressed in place, and returns its content.
-    pub(super) fn decrypt_in_place<'a>(
-        &mut self,
-        key: &Xaes,
-        context: Context,
-        envelope: &'a mut [u8],
-    ) -> Result<&'a mut [u8], InvalidEnvelope> {
-        let (prefix, rest) = envelope.split_first_chunk_mut().ok_or(InvalidEnvelope)?;
-        let (content, tag) = rest.split_last_chunk_mut().ok_or(InvalidEnvelope)?;
-        self.decrypt_parts(key, context, Parts { prefix, content, tag })?;
-        if prefix[0] == FORMAT_XAES { Ok(content) } else { Err(InvalidEnvelope) }
-    }
-
-    fn decrypt_parts(
+    /// Decrypts an envelope in place. Returns its content, and whether that is compressed.
+    pub(super) fn decrypt<'a>(
         &mut self,
         key: &Xaes,
         mut context: Context,
-        Parts { prefix, content, tag }: Parts<'_>,
-    ) -> Result<(), InvalidEnvelope> {
-        let [format, nonce @ ..] = prefix;
+        envelope: &'a mut [u8],
+    ) -> Result<(&'a mut [u8], bool), InvalidEnvelope> {
+        let (prefix, rest) =
+            envelope.split_first_chunk_mut::<ENCRYPTED_PREFIX_LEN>().ok_or(InvalidEnvelope)?;
+        let (content, tag) = rest.split_last_chunk_mut().ok_or(InvalidEnvelope)?;
+        let [format, nonce @ ..] = *prefix;
         if format & !FORMAT_LZ4 != FORMAT_XAES {
             return Err(InvalidEnvelope);
         }
         let halves = nonce.as_chunks::<12>().0;
-        if self.last.as_ref().is_some_and(|(first_half, _)| *first_half != halves[0]) {
-            self.last = None;
-        }
+        self.last.take_if(|(first_half, _)| *first_half != halves[0]);
         let (_, subkey) = self.last.get_or_insert_with(|| (halves[0], key.subkey(&halves[0])));
-        let is_authentic = subkey.decrypt(halves[1], context.with_format(*format), content, *tag);
-        if is_authentic { Ok(()) } else { Err(InvalidEnvelope) }
+        let is_authentic = subkey.decrypt(halves[1], context.with_format(format), content, *tag);
+        if is_authentic { Ok((content, format & FORMAT_LZ4 != 0)) } else { Err(InvalidEnvelope) }
     }
-}
-
-/// An encrypted envelope, split so that its content can be decrypted in place or in a copy.
-struct Parts<'a> {
-    prefix: &'a [u8; ENCRYPTED_PREFIX_LEN],
-    content: &'a mut [u8],
-    tag: &'a [u8; TAG_LEN],
 }

@@ -169,10 +169,9 @@ impl KeyBlock {
         };
         let mut envelope = [FORMAT_XAES; ENCRYPTED_OVERHEAD + 32];
         envelope[1..].copy_from_slice(&self.0[ID_LEN..CRC_OFFSET]);
-        let secret = Decryptor::default()
-            .decrypt_in_place(&master.wrapping_key(), Context::data_key(log_id, id), &mut envelope)
-            .ok()
-            .and_then(|content| Secret::take(content.try_into().ok()?));
+        let context = Context::data_key(log_id, id);
+        let opened = Decryptor::default().decrypt(&master.wrapping_key(), context, &mut envelope);
+        let secret = opened.ok().and_then(|(content, _)| Secret::take(content.try_into().ok()?));
         crypto::erase(&mut envelope);
         secret.ok_or(KeyError::Unwrap { id })
     }
