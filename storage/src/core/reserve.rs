@@ -274,7 +274,9 @@ impl SpaceReserve {
         self.full.standby_used = self.full.standby_used.map(|used| used + batch);
         self.full.pass_allowance = self.full.pass_allowance.saturating_sub(written);
         debug_assert!(
-            self.standby_used().is_none_or(|used| used <= self.layout(stream).standby_capacity()),
+            self.full
+                .standby_used
+                .is_none_or(|used| used <= self.layout(stream).standby_capacity()),
             "the other standby file is too short for {:?}",
             self.full
         );
@@ -417,7 +419,7 @@ impl SpaceReserve {
         let layout = self.layout(stream);
         let capacity = layout.standby_capacity();
         let share = layout.standby_share(class);
-        if self.standby_used().is_some_and(|used| used + len.batch as u64 > share) {
+        if self.full.standby_used.is_some_and(|used| used + len.batch as u64 > share) {
             // This class has used up its share. Try to recreate the missing standby file, because
             // space may have been freed meanwhile. The test below shows whether that has worked.
             let _ = self.restock_standby(stream, self.state_len);
@@ -462,7 +464,7 @@ impl SpaceReserve {
         // The standby files could not grow. A metadata slot may hold a vote, so State may still
         // grow as long as that leaves enough room for trims. New groups are rejected.
         let layout = Layout { state_len: len, ..self.layout(stream) };
-        let used = self.standby_used().unwrap_or(0);
+        let used = self.full.standby_used.unwrap_or(0);
         let fits = layout.admits_growth(request.class, request.state_growth, used);
         if fits && !request.adds_groups { Ok(()) } else { Err(e) }
     }

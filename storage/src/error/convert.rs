@@ -20,23 +20,18 @@ impl Error {
     /// ```
     #[must_use]
     pub fn find_in<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
-        let mut next = Some(error);
-        while let Some(error) = next {
-            match error.downcast_ref::<Self>() {
-                // An I/O error may itself wrap a more specific hardlog error.
-                Some(ours @ (Self::Io { source, .. } | Self::Full { source, .. })) => {
-                    return Self::find_in(source).or(Some(ours));
-                }
-                Some(ours) => return Some(ours),
-                None => {}
-            }
-            // `io::Error::source` skips the wrapped error, so use `get_ref`.
-            next = match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-                Some(inner) => Some(inner),
-                None => error.source(),
+        if let Some(ours) = error.downcast_ref::<Self>() {
+            let (Self::Io { source, .. } | Self::Full { source, .. }) = ours else {
+                return Some(ours);
             };
+            // An I/O error may itself wrap a more specific hardlog error.
+            return Self::find_in(source).or(Some(ours));
         }
-        None
+        // `io::Error::source` skips the wrapped error, so use `get_ref`.
+        match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+            Some(inner) => Self::find_in(inner),
+            None => Self::find_in(error.source()?),
+        }
     }
 
     /// Copies the error of a write, for each caller that it concerns.

@@ -243,36 +243,32 @@ impl Error {
         Self::Corrupt(Box::new(Damage::new(file.into(), offset, reason, evidence)))
     }
 
-    /// Sets the first and last affected index.
-    pub(crate) fn with_entries(mut self, indexes: Option<(Index, Index)>) -> Self {
+    /// Changes the details of corruption, and leaves any other error as it is.
+    fn with_damage(mut self, change: impl FnOnce(&mut Damage)) -> Self {
         if let Self::Corrupt(damage) = &mut self {
-            damage.indexes = indexes;
+            change(damage);
         }
         self
+    }
+
+    /// Sets the first and last affected index.
+    pub(crate) fn with_entries(self, indexes: Option<(Index, Index)>) -> Self {
+        self.with_damage(|damage| damage.indexes = indexes)
     }
 
     /// Records how the file differs from the expected segment.
-    pub(crate) fn with_mismatch(mut self, how: &str) -> Self {
-        if let Self::Corrupt(damage) = &mut self {
-            damage.mismatch = Some(how.to_owned());
-        }
-        self
+    pub(crate) fn with_mismatch(self, how: &str) -> Self {
+        self.with_damage(|damage| damage.mismatch = Some(how.to_owned()))
     }
 
     /// Records that peers cannot repair the directory.
-    pub(crate) fn needs_offline_repair(mut self) -> Self {
-        if let Self::Corrupt(damage) = &mut self {
-            damage.needs_offline_repair = true;
-        }
-        self
+    pub(crate) fn needs_offline_repair(self) -> Self {
+        self.with_damage(|damage| damage.needs_offline_repair = true)
     }
 
     /// Records that the affected groups are unknown.
-    pub(crate) fn unattributed(mut self) -> Self {
-        if let Self::Corrupt(damage) = &mut self {
-            damage.is_unattributed = true;
-        }
-        self
+    pub(crate) fn unattributed(self) -> Self {
+        self.with_damage(|damage| damage.is_unattributed = true)
     }
 
     /// Whether the error reports a missing file or directory.

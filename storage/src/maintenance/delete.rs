@@ -234,11 +234,14 @@ impl Deleter {
             self.record_unlinked(&segment);
             // The pool can reuse the file only once it has the last reference.
             drop(segment);
-        } else if is_full || self.core.worker_wake.is_stopped() {
-            // The pace protects the syncs of writers, which need the space or have stopped.
-            self.unlink_and_free(segment, Pace::AtOnce, &mut deletions);
         } else {
-            self.unlink_and_free(segment, pace, &mut deletions);
+            // The pace protects the syncs of writers, which need the space or have stopped.
+            let is_urgent = is_full || self.core.worker_wake.is_stopped();
+            self.unlink_and_free(
+                segment,
+                if is_urgent { Pace::AtOnce } else { pace },
+                &mut deletions,
+            );
         }
         self.has_detached.store(false, Ordering::Release);
     }

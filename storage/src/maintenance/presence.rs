@@ -20,7 +20,7 @@ use std::{
 
 use crate::{
     batch::is_zero,
-    core::Core,
+    core::{Core, Writer},
     error::Result,
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
@@ -54,7 +54,9 @@ impl PresenceCheck {
         let durable_end = writer.stream.offsets().durable_end();
         let needed = writer.retention.oldest()..active.id();
         let sealed = writer.stream.chain().iter().filter(|segment| needed.contains(&segment.id()));
-        let mut sealed = sealed.map(|segment| (segment.id(), required_len(segment)));
+        // An open has already judged a segment that was shorter than its sealed length.
+        let mut sealed =
+            sealed.filter_map(|it| Some((it.id(), it.sealed()?.len.min(it.disk_len()))));
         let oldest = sealed.next();
         let last_checked = self.cursor.load(Ordering::Relaxed);
         let others: Vec<_> =
@@ -63,21 +65,15 @@ impl PresenceCheck {
         let last = others.last().filter(|_| others.len() == SEALED_PER_CHECK);
         self.cursor.store(last.map_or(0, |&(id, _)| id), Ordering::Relaxed);
         for (id, len) in oldest.into_iter().chain(others) {
-            if is_removed_or_shorter(&*core.fs, id, len) {
-                Self::poison_if_needed(core, id)?;
+            // The log itself may have deleted the segment since the check began.
+            if is_removed_or_shorter(&*core.fs, id, len)
+                && let Writer { groups, stream, .. } = &*core.writer()
+                && id >= groups.oldest_live(stream.active().id())
+            {
+                return Err(stream.poison(lost_segment(&*core.fs, id)));
             }
         }
         Ok(is_detached(&*core.fs, &active, durable_end))
-    }
-
-    /// Poisons the log if the missing segment `id` is still needed. The log itself may have deleted
-    /// it since the check began.
-    fn poison_if_needed(core: &Core, id: SegmentId) -> Result<()> {
-        let writer = core.writer();
-        if id < writer.groups.oldest_live(writer.stream.active().id()) {
-            return Ok(());
-        }
-        Err(writer.stream.poison(lost_segment(&*core.fs, id)))
     }
 }
 
@@ -88,11 +84,6 @@ pub(crate) fn lost_segment(fs: &dyn Fs, id: SegmentId) -> String {
          restore the directory from a backup or a peer",
         segment_path(fs, id).display()
     )
-}
-
-/// The length that a sealed segment must keep. An open has already judged one that was shorter.
-fn required_len(segment: &Segment) -> u64 {
-    segment.sealed().map_or(0, |sealed| sealed.len.min(segment.disk_len()))
 }
 
 fn is_removed_or_shorter(fs: &dyn Fs, id: SegmentId, len: u64) -> bool {

@@ -39,7 +39,7 @@ pub(crate) fn quarantine_segments(fs: &dyn Fs, segments: &BTreeSet<SegmentId>) -
     for &id in segments {
         quarantine_file(fs, Dir::Root, &segment_name(id))?;
     }
-    let path = fs.root().join(Dir::Quarantine.name());
+    let path = fs.dir_path(Dir::Quarantine);
     // DURABILITY: the new names, before State records the corruption and releases the originals.
     fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", path, e))
 }
@@ -51,7 +51,7 @@ pub(crate) fn quarantine_segments(fs: &dyn Fs, segments: &BTreeSet<SegmentId>) -
 /// # Errors
 /// As [`quarantine_segments`].
 pub(crate) fn quarantine_file(fs: &dyn Fs, dir: Dir, name: &str) -> Result<String> {
-    let path = || fs.root().join(Dir::Quarantine.name()).join(name);
+    let path = || fs.file_path(Dir::Quarantine, name);
     link_or_copy(fs, dir, name).map_err(|e| Error::io("quarantine a file as", path(), e))
 }
 

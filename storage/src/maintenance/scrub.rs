@@ -219,8 +219,6 @@ impl<'a> Scrubber<'a> {
         }
         for log in self.logs() {
             log.faulty.warn_pending();
-        }
-        for log in self.logs() {
             log.faulty.scrubbed(segment.id());
         }
         coverage
@@ -258,6 +256,7 @@ impl<'a> Scrubber<'a> {
         let mut scan =
             Scan::new(file, segment.read_context(end), BATCHES_OFFSET, pred_seq).in_steps(IO_STEP);
         let mut counted = BATCHES_OFFSET;
+        let corrupt = |at, reason| Error::corrupt(&segment.path, at, reason, Evidence::Sealed);
         let mut damage = None;
         while scan.offset < end && !segment.is_unlinked() {
             let offset = scan.offset;
@@ -268,12 +267,10 @@ impl<'a> Scrubber<'a> {
                     self.distrust_caches(segment);
                     self.record_faulty(&bad.map(|bad| bad.payloads).unwrap_or_default());
                     scan.skip_to(at.end(), at.header.seq);
-                    Some(scrub_damage(segment, at.offset, Reason::Payload))
+                    Some(corrupt(at.offset, Reason::Payload))
                 }
                 Ok((ScanStep::Stop(stop), _)) if stop.at_end => break,
-                Ok((ScanStep::Stop(_), _)) => {
-                    Some(scrub_damage(segment, offset, Reason::BatchHead))
-                }
+                Ok((ScanStep::Stop(_), _)) => Some(corrupt(offset, Reason::BatchHead)),
                 Err(e) => Some(Error::io("scrub", &segment.path, e)),
             };
             if let Some(found) = found {
@@ -357,8 +354,4 @@ fn pause(core: &Core, started: Instant, time: Duration, is_cancelled: impl Fn() 
     while started.elapsed() < time && !is_stopped(core) && !is_cancelled() {
         core.scrub_thread.wake.wait(time.saturating_sub(started.elapsed()).min(PAUSE));
     }
-}
-
-fn scrub_damage(segment: &Segment, offset: u64, reason: Reason) -> Error {
-    Error::corrupt(&segment.path, offset, reason, Evidence::Sealed)
 }

@@ -161,10 +161,8 @@ impl Worker {
             }
         }
         if audits || !wal.indexes.has_failed() {
-            wal.report(
-                "write index files",
-                wal.indexes.or_release(None, IndexWriter::write_pending),
-            );
+            let written = wal.indexes.or_release(None, IndexWriter::write_pending);
+            wal.report("write index files", written);
         }
         if now - self.written_at >= CACHE_IDLE_TIME {
             let released = wal.writer().release_memory();

@@ -159,11 +159,7 @@ impl SpaceReserve {
 
     /// Whether the active segment takes the place of a missing standby file.
     pub(crate) fn is_using_standby(&self) -> bool {
-        self.standby_used().is_some()
-    }
-
-    pub(super) fn standby_used(&self) -> Option<u64> {
-        self.full.standby_used
+        self.full.standby_used.is_some()
     }
 
     /// Sets the used bytes of a standby file, and the modes that depend on it.

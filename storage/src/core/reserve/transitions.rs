@@ -87,11 +87,8 @@ impl SpaceReserve {
 
     /// See [`DiskState::needs_pass`].
     pub(crate) fn needs_pass(&self, stream: &Stream, is_held: bool, retries_errors: bool) -> bool {
-        self.disk.needs_pass(Circumstances {
-            is_held,
-            spare: self.spare_len(stream),
-            retries_errors,
-        })
+        let spare = self.spare_len(stream);
+        self.disk.needs_pass(Circumstances { is_held, spare, retries_errors })
     }
 
     /// Returns whether the disk has become tight since the last call.

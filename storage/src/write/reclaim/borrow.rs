@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Instant};
 use super::{
     Reclaimer,
     execute::{Budget, Runner, Stop},
-    usage::Trims,
+    usage::{RowLens, Trims},
 };
 use crate::{
     core::{Core, reserve::SpaceReserve},
@@ -67,11 +67,12 @@ impl Reclaimer<'_> {
     /// Frees segments until the pool can spare the space for a batch. Returns whether it can.
     fn free_segments_for(&mut self, request: &Request) -> Result<bool> {
         let stop = self.run(&mut Budget::unlimited(Runner::Pass), Instant::now(), |it| {
-            let usage = Usage::measure_exactly(it.core);
+            let usage = Usage::measure_exactly(it.core, &mut RowLens::new());
             let scan_len = usage.layout.first_release_len();
             let untrimmed = usage.clone().worst_case(it.core, &Trims::new(), scan_len);
             it.rewriter.borrowing_usage = Some(untrimmed);
-            let trimmed = Usage::measure_after_trims(it.core, &request.firsts);
+            let empty = Usage::without_live_data(it.core);
+            let trimmed = empty.with_entries(&it.core.logs(), &request.firsts, &mut RowLens::new());
             let trimmed = trimmed.worst_case(it.core, &request.firsts, scan_len);
             let mut shortfall = it.shortfall(request, &trimmed);
             if request.adds_data && shortfall > 0 {
@@ -102,7 +103,10 @@ impl Request {
         let groups = write.parts.iter().zip(&batch.effects);
         let firsts = groups.map(|(part, effect)| (part.number, effect.after.first)).collect();
         let logs: Vec<_> = write.logs.iter().copied().map(Arc::clone).collect();
-        let dropped_len = Usage::dropped_by_trims(core, &logs, &firsts);
+        let empty = Usage::without_live_data(core);
+        let live = |trims| empty.clone().with_entries(&logs, trims, &mut RowLens::new()).live();
+        let untrimmed = Trims::new();
+        let dropped_len = live(&untrimmed).saturating_sub(live(&firsts));
         let adds_data = batch.effects.iter().map(Effect::payload_len).sum::<u64>() > dropped_len;
         Self { len: batch.bytes.len() as u64, adds_data, firsts }
     }

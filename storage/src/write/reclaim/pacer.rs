@@ -107,11 +107,6 @@ impl Pacer {
         is_due
     }
 
-    /// Whether a trial should continue before the next scan is due.
-    pub(super) const fn continues_trial(&self) -> bool {
-        self.is_in_trial && self.budget > 0
-    }
-
     /// Discards the current period, so that the log does not count as quiet in it.
     pub(in crate::write) const fn restart_period(&mut self) {
         self.period = None;

@@ -24,6 +24,11 @@ const RUNS_MAX: u32 = 16;
 /// A scan must be able to shorten the rewrite pool by the live data divided by this number.
 const SCAN_GAIN_DIVISOR: u64 = 16;
 
+/// The advice for the writes that are refused after a pass.
+const HELD: &str = "a hold prevents reclamation, so drop it";
+const UNDELETED: &str = "an obsolete segment cannot be deleted, so check the disk";
+const NO_GARBAGE: &str = "too little can be reclaimed, so trim more or add space";
+
 impl Reclaimer<'_> {
     /// Runs a pass before the application can write, if an earlier process has used the margin of
     /// the rewrite pool. The votes of a crash loop would otherwise use up the rest.
@@ -72,19 +77,17 @@ impl Reclaimer<'_> {
             self.run(&mut Budget::unlimited(Runner::Pass), now, |it| it.plan_resumption(&mut basis))
         });
         let stop = runs.find(|stop| !matches!(stop, Ok(Stop::Paused))).unwrap_or(Ok(Stop::Paused));
-        let has_undeleted = self.deleter.has_failed();
-        let advice = match stop {
+        let (result, advice) = match stop {
             Ok(Stop::Planned(Action::Refuse(Refusal::Held))) => {
-                Some("a hold prevents reclamation, so drop it".to_owned())
+                (Err(Obstacle::Hold), Some(HELD.to_owned()))
             }
-            _ if has_undeleted => {
-                Some("an obsolete segment cannot be deleted, so check the disk".to_owned())
+            _ if self.deleter.has_failed() => (Err(Obstacle::Error), Some(UNDELETED.to_owned())),
+            Ok(Stop::Planned(Action::Refuse(_))) => (basis, Some(NO_GARBAGE.to_owned())),
+            Ok(Stop::Planned(_)) => (basis, None),
+            Ok(Stop::Unreadable(id)) => {
+                (Err(Obstacle::Error), describe_blocking_entry(self.core, id))
             }
-            Ok(Stop::Planned(Action::Refuse(_))) => {
-                Some("too little can be reclaimed, so trim more or add space".to_owned())
-            }
-            Ok(Stop::Unreadable(segment)) => describe_blocking_entry(self.core, segment),
-            Ok(Stop::Planned(_) | Stop::Paused) | Err(_) => None,
+            Ok(Stop::Paused) | Err(_) => (Err(Obstacle::Error), None),
         };
         let is_small = self.core.writer().throttle.live <= small_len_max(&self.core.options);
         self.core.with_space(|space, stream| {
@@ -93,17 +96,12 @@ impl Reclaimer<'_> {
                 stream.restart_growth();
             }
             // What the pass has freed returns to the ballast, even if that stays short.
-            let is_restocked = space.restock(stream).is_ok();
-            let result = match stop {
-                Ok(Stop::Planned(Action::Refuse(Refusal::Held))) => Err(Obstacle::Hold),
-                _ if has_undeleted => Err(Obstacle::Error),
-                Ok(Stop::Planned(_)) => basis,
-                // A complete ballast does not grow, so it could not show that space was freed.
-                Err(Error::Full { .. }) if !is_restocked => {
-                    Err(Obstacle::Space(space.spare_len(stream)))
-                }
-                Ok(Stop::Unreadable(_) | Stop::Paused) | Err(_) => Err(Obstacle::Error),
-            };
+            let is_short = space.restock(stream).is_err();
+            // A complete ballast does not grow, so it could not show that space was freed.
+            let awaits_space =
+                is_short && advice.is_none() && matches!(stop, Err(Error::Full { .. }));
+            let result =
+                if awaits_space { Err(Obstacle::Space(space.spare_len(stream))) } else { result };
             space.end_pass(stream, result, advice);
         });
         match stop {
@@ -121,7 +119,7 @@ impl Reclaimer<'_> {
         match self.plan_from(&Usage::measure(self.core), basis) {
             (Action::Done | Action::Refuse(Refusal::TooLittleGarbage), true) => {
                 // An estimate that is too high must not keep the disk full, or the pool long.
-                let mut usage = Usage::measure_again(self.core, &mut self.rewriter.row_lens);
+                let mut usage = Usage::measure_exactly(self.core, &mut self.rewriter.row_lens);
                 usage.has_failed_read |= !self.limit_pool(&usage);
                 self.rewriter.trials.apply(self.core, &mut usage, Repeat::AfterDrops);
                 self.plan_from(&usage, basis).0

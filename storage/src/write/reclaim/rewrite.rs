@@ -205,10 +205,8 @@ impl Rewriter {
         expected: u64,
     ) -> Result<u64> {
         let progress = self.progress.take().filter(|progress| progress.segment == from);
-        self.advance(
-            rotation,
-            progress.unwrap_or_else(|| Progress { expected, ..Progress::new(from) }),
-        )
+        let new = || Progress { expected, ..Progress::new(from) };
+        self.advance(rotation, progress.unwrap_or_else(new))
     }
 
     /// Rewrites one batch, and keeps the `progress` for the next one.

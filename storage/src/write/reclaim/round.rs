@@ -39,13 +39,14 @@ impl Reclaimer<'_> {
             let _ = self.core.with_space(SpaceReserve::restock);
         }
         let deleted = self.delete_paced(pacer, now, interval);
+        let continues_trial = pacer.is_in_trial && pacer.budget > 0;
         let rewritten = if let Some(result) = self.run_requested_pass(now) {
             pacer.last_pass = Some(now);
             result
         } else if self.core.is_full() {
             // Without a waiting write, the trims of a scan interval share one pass.
             if is_scan_due { self.run_pass_if_needed(pacer, now, interval) } else { Ok(()) }
-        } else if is_scan_due || self.rewriter.source.is_some() || pacer.continues_trial() {
+        } else if is_scan_due || self.rewriter.source.is_some() || continues_trial {
             self.tidy_unless_settled(pacer, now)
         } else {
             Ok(())

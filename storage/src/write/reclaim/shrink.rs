@@ -7,6 +7,7 @@ use super::{
     Pacer, Proof, Reclaimer,
     execute::{Budget, Runner, Stop},
     pacer::WriterPosition,
+    usage::RowLens,
 };
 use crate::{
     core::Writer,
@@ -55,7 +56,7 @@ impl Reclaimer<'_> {
         let runner = if core.options.background { Runner::Worker } else { Runner::Caller };
         let stop = self.run(&mut Budget::unlimited(runner), now, |it| {
             // An estimate that is too low would find a gain in every move.
-            let usage = Usage::measure_exactly(it.core);
+            let usage = Usage::measure_exactly(it.core, &mut RowLens::new());
             if usage.live() > small_len_max(&core.options) {
                 return Action::Done;
             }

@@ -42,30 +42,11 @@ impl Usage {
     }
 
     /// Like [`Self::measure`], but reads the live entries of each partly trimmed batch instead of
-    /// estimating their size.
-    pub(super) fn measure_exactly(core: &Core) -> Self {
-        Self::measure_again(core, &mut RowLens::new())
-    }
-
-    /// Like [`Self::measure_exactly`], but reads only the batches that `known` lacks, and updates it.
-    pub(super) fn measure_again(core: &Core, known: &mut RowLens) -> Self {
+    /// estimating their size. It reads only the batches that `known` lacks, and updates it.
+    pub(super) fn measure_exactly(core: &Core, known: &mut RowLens) -> Self {
         // In this order, no group with entries in those segments is missed.
         let usage = Self::without_live_data(core);
-        usage.with_known_entries(&core.logs(), &Trims::new(), known).recorded(core)
-    }
-
-    /// Like [`Self::measure_exactly`], as if the `trims` had been written.
-    pub(super) fn measure_after_trims(core: &Core, trims: &Trims) -> Self {
-        // In this order, no group with entries in those segments is missed.
-        let usage = Self::without_live_data(core);
-        usage.with_exact_entries(&core.logs(), trims)
-    }
-
-    /// The live bytes that the `trims` would drop from `logs`.
-    pub(super) fn dropped_by_trims(core: &Core, logs: &[Arc<PublishedLog>], trims: &Trims) -> u64 {
-        let usage = Self::without_live_data(core);
-        let before = usage.clone().with_exact_entries(logs, &Trims::new()).live();
-        before.saturating_sub(usage.with_exact_entries(logs, trims).live())
+        usage.with_entries(&core.logs(), &Trims::new(), known).recorded(core)
     }
 
     /// Derives an upper bound for the current usage from an earlier measurement, without visiting
@@ -111,11 +92,8 @@ impl Usage {
         self
     }
 
-    fn with_exact_entries(self, logs: &[Arc<PublishedLog>], trims: &Trims) -> Self {
-        self.with_known_entries(logs, trims, &mut RowLens::new())
-    }
-
-    fn with_known_entries(
+    /// Adds the exact length of the entries that `logs` would have after the `trims`.
+    pub(super) fn with_entries(
         mut self,
         logs: &[Arc<PublishedLog>],
         trims: &Trims,
@@ -123,9 +101,8 @@ impl Usage {
     ) -> Self {
         let current = RefCell::new(RowLens::new());
         let has_failed_read = Cell::new(false);
-        let record = |error: &Error| {
-            has_failed_read.set(has_failed_read.get() || matches!(error, Error::Io { .. }))
-        };
+        let record =
+            |error: &Error| has_failed_read.update(|had| had || matches!(error, Error::Io { .. }));
         for (log, version) in logs.iter().zip(logs.chunks(PREFETCHED_GROUPS).flat_map(prefetched)) {
             let Version { state, index, .. } = &*version;
             let first = trims.get(&log.number).map_or(state.first, |first| state.first.max(*first));
@@ -166,7 +143,7 @@ impl Usage {
     }
 
     /// The current segments, as if no entry were live.
-    fn without_live_data(core: &Core) -> Self {
+    pub(super) fn without_live_data(core: &Core) -> Self {
         let writer = core.writer();
         let Writer { stream, retention, space, last_written, .. } = &*writer;
         let layout = space.layout(stream);

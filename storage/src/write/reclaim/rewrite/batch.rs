@@ -165,9 +165,8 @@ impl RewriteBatch {
         let header = BatchHeader::peek_any(bytes.prefix_mut()).expect("a batch has a header");
         let Ok(GroupChanges::Rewritten(records)) = decode_changes(&header, bytes.prefix_mut())
         else {
-            return Err(writer
-                .stream
-                .poison("a batch of rewritten entries is malformed".to_owned()));
+            let why = "a batch of rewritten entries is malformed".to_owned();
+            return Err(writer.stream.poison(why));
         };
         let len = bytes.len() as u64;
         let appended = writer.append(NewBatch {

@@ -455,7 +455,11 @@ fn a_wholly_live_block_is_copied_as_another_encoder_stored_it() {
 #[cfg(feature = "compression")]
 fn the_worst_case_of_a_pass_includes_the_headers_that_it_keeps() {
     use super::{BATCH, Usage, WindowScan};
-    use crate::{EntryId, GroupBatch, fs::sim::Rng, write::reclaim::usage::Trims};
+    use crate::{
+        EntryId, GroupBatch,
+        fs::sim::Rng,
+        write::reclaim::usage::{RowLens, Trims},
+    };
 
     let rng = &mut Rng::new(1);
     let mut noise =
@@ -478,7 +482,9 @@ fn the_worst_case_of_a_pass_includes_the_headers_that_it_keeps() {
         let segment = Arc::clone(log.wal().writer().stream.active());
         log.rotate_now().unwrap();
         let wal = log.wal();
-        let worst = Usage::measure_exactly(wal).worst_case(wal, &Trims::new(), u64::MAX).live();
+        let worst = Usage::measure_exactly(wal, &mut RowLens::new())
+            .worst_case(wal, &Trims::new(), u64::MAX)
+            .live();
         let window =
             WindowScan::default().next_window(&segment, &wal.logs(), BATCH, || true).unwrap();
         let batches = RewriteBatch::shortest(wal, window).unwrap();

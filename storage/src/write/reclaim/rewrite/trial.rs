@@ -27,14 +27,14 @@ const GAIN_DIVISOR: u64 = 8;
 
 /// Whether a segment gets another trial after some of its entries were dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::write::reclaim) enum Repeat {
+pub(crate) enum Repeat {
     Never,
     AfterDrops,
 }
 
 /// The trials of the sealed segments.
 #[derive(Debug, Default)]
-pub(in crate::write::reclaim) struct Trials {
+pub(crate) struct Trials {
     finished: BTreeMap<SegmentId, Trial>,
     running: Option<(SegmentId, WindowScan, Trial)>,
 }
@@ -67,12 +67,7 @@ impl Trial {
 
 impl Trials {
     /// Lowers the live bytes of `usage` to the results, and names the oldest segment that is due.
-    pub(in crate::write::reclaim) fn apply(
-        &mut self,
-        core: &Core,
-        usage: &mut Usage,
-        repeat: Repeat,
-    ) {
+    pub(crate) fn apply(&mut self, core: &Core, usage: &mut Usage, repeat: Repeat) {
         let oldest = usage.segments[0].id;
         self.finished.retain(|id, _| *id >= oldest);
         self.running.take_if(|(id, ..)| *id < oldest);
@@ -101,11 +96,7 @@ impl Trials {
     ///
     /// # Errors
     /// `Io` for a shortage.
-    pub(in crate::write::reclaim) fn advance(
-        &mut self,
-        core: &Core,
-        segment: SegmentUsage,
-    ) -> Result<u64> {
+    pub(crate) fn advance(&mut self, core: &Core, segment: SegmentUsage) -> Result<u64> {
         let new = || (segment.id, WindowScan::default(), Trial::default());
         let running = self.running.take().filter(|(id, ..)| *id == segment.id);
         let (id, mut scan, mut trial) = running.unwrap_or_else(new);
