@@ -94,6 +94,8 @@ impl Drop for Engine {
         self.wal.request_thread.join();
         self.wal.scrub_thread.join();
         self.wal.snapshots.permit().revoke();
+        // The next open would empty these files, although an iterator may still read one.
+        self.wal.writer().space.file_pool.release_all();
         debug_assert!(
             self.wal.health.check_poison().is_err(),
             "{} still accepts writes as its lock is released",

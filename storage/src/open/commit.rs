@@ -16,7 +16,9 @@ use crate::{
     fs::{Access, Dir, DirEntry, Fs, Kind, SyncPoint},
     group::{index::file::IndexContents, retention::Release},
     hard_state::data_loss::DataLoss,
-    layout::{BACKUP_MARKER, Classified, SegmentId, classify, index_name, segment_name},
+    layout::{
+        BACKUP_MARKER, Classified, SegmentId, classify, index_name, is_pool_file, segment_name,
+    },
     maintenance::quarantine,
     open::{
         Diagnosis,
@@ -219,9 +221,16 @@ impl<'a> Committer<'a> {
             other => Ok(other?),
         };
         let keep = |name: &str, len| {
-            self.wal.writer().space.ballast.claim(name, len) || name == BACKUP_MARKER
+            // Another process may still have a trimmed segment open, so its file is emptied too.
+            let is_emptied = is_pool_file(name)
+                && delete_leftover(&*self.wal.fs, &self.wal.options, Dir::Tmp, name).is_ok();
+            if is_emptied {
+                self.removed.push(format!("tmp/{name}"));
+            }
+            is_emptied || self.wal.writer().space.ballast.claim(name, len) || name == BACKUP_MARKER
         };
-        self.removed.extend(remove_temporary(&*self.wal.fs, Dir::Tmp, keep)?);
+        let removed = remove_temporary(&*self.wal.fs, Dir::Tmp, keep)?;
+        self.removed.extend(removed);
         if !self.found.temporary.is_empty() {
             // After a failure, `remove_leftovers` queues the unfinished snapshots.
             let removed = remove_temporary(&*self.wal.fs, Dir::Snapshots, |_, _| false);
@@ -351,7 +360,7 @@ impl<'a> Committer<'a> {
             let (fs, options) = (&*self.wal.fs, &self.wal.options);
             // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
             let deleted = match classify(Dir::Root, &name) {
-                Classified::Segment(_) => delete_leftover(fs, options, &name),
+                Classified::Segment(_) => delete_leftover(fs, options, Dir::Root, &name),
                 _ => fs.unlink(Dir::Root, &name),
             };
             match deleted {

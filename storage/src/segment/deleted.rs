@@ -54,7 +54,7 @@ impl Segment {
         if self.created_by_process {
             return Some(Arc::clone(&self.file));
         }
-        open_earlier(fs, options, &segment_name(self.id()))
+        open_earlier(fs, options, (Dir::Root, &segment_name(self.id())))
     }
 
     /// Empties the unlinked `file` of this segment now, or when its last reader has finished.
@@ -87,19 +87,24 @@ impl Segment {
 
 /// Opens a segment of an earlier open, unless its payloads may still be mapped. Only on Linux would
 /// a new handle show that.
-fn open_earlier(fs: &dyn Fs, options: &Options, name: &str) -> Option<Arc<dyn File>> {
+fn open_earlier(fs: &dyn Fs, options: &Options, (dir, name): (Dir, &str)) -> Option<Arc<dyn File>> {
     let may_be_mapped =
         options.read_mode == ReadMode::Mapped || (!cfg!(target_os = "linux") && map::exists());
-    if may_be_mapped { None } else { fs.open(Dir::Root, name, Access::ReadWrite).ok() }
+    if may_be_mapped { None } else { fs.open(dir, name, Access::ReadWrite).ok() }
 }
 
-/// Deletes and empties a segment that is not part of the open log.
+/// Deletes and empties a segment that is not part of the open log, or an earlier open's file for one.
 ///
 /// # Errors
 /// Those of [`Fs::unlink`].
-pub(crate) fn delete_leftover(fs: &dyn Fs, options: &Options, name: &str) -> io::Result<()> {
-    let file = open_earlier(fs, options, name);
-    fs.unlink(Dir::Root, name)?;
+pub(crate) fn delete_leftover(
+    fs: &dyn Fs,
+    options: &Options,
+    dir: Dir,
+    name: &str,
+) -> io::Result<()> {
+    let file = open_earlier(fs, options, (dir, name));
+    fs.unlink(dir, name)?;
     // DURABILITY: as in `Segment::free`.
     if let Some(file) = file.filter(|_| fs.sync_dir(Dir::Root).is_ok()) {
         empty(&*file);

@@ -281,6 +281,7 @@ fn an_open_deletes_the_files_that_were_left_in_tmp() {
         fill(&mut log);
         trim(&mut log);
         let next = log.next_log_index();
+        let fs = fs.kill_image();
         drop(log);
         assert_eq!(pool_files(&fs).len(), 2);
         let options = options().reuse_files(reuse_files);
