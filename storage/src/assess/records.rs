@@ -22,8 +22,8 @@ use super::{
 };
 use crate::{
     batch::{
-        BadPayload, SlotId,
-        change::{AppendedRun, Change, Changes},
+        BadPayload, OneOrMany, SlotId,
+        change::{AppendedRun, Change},
         groups::{
             GroupNumber,
             attribution::GapAttribution,
@@ -32,7 +32,6 @@ use crate::{
             hard_states::LatestHardStates,
             rows::StateRow,
         },
-        one_or_many::OneOrMany,
         state::LogState,
     },
     entry::EntryId,
@@ -251,12 +250,9 @@ impl Reader<'_, '_> {
         let header = &self.file.header;
         let Some(pending) = &mut self.pending else { return false };
         let Some((number, link, run)) = next.plain_append() else { return false };
-        let GroupChanges::Writes(OneOrMany::One(group)) = &mut pending.changes else {
-            return false;
-        };
-        let GroupChange { changes: Changes::One(Change::Entries(joined)), .. } = group else {
-            return false;
-        };
+        let GroupChanges::Writes(groups) = &mut pending.changes else { return false };
+        let [group] = &mut groups[..] else { return false };
+        let [Change::Entries(joined)] = &mut group.changes[..] else { return false };
         let last = joined.last();
         let continues = (group.number, group.is_destroyed) == (number, false)
             && !pending.is_marker
@@ -469,19 +465,15 @@ impl Batch {
         else {
             return None;
         };
-        let Changes::One(Change::Entries(run)) = changes else { return None };
+        let [Change::Entries(run)] = &changes[..] else { return None };
         (!self.is_marker).then_some((*number, *link, *run))
     }
 }
 
 /// Returns the heap memory of a list, given that of each item. A single item is stored inline.
 fn heap_use_of<T>(list: &OneOrMany<T>, of_item: impl Fn(&T) -> usize) -> usize {
-    match list {
-        OneOrMany::One(item) => of_item(item),
-        OneOrMany::Many(items) => {
-            items.capacity() * size_of::<T>() + items.iter().map(of_item).sum::<usize>()
-        }
-    }
+    let own = if list.spilled() { list.capacity() * size_of::<T>() } else { 0 };
+    own + list.iter().map(of_item).sum::<usize>()
 }
 
 /// Returns the kind of section in which a batch holds the payload of an entry.

@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 
 use crate::{
-    batch::{Op, Slot, SnapshotMark, groups::GroupNumber, lone::LoneEntry, one_or_many::OneOrMany},
+    batch::{OneOrMany, Op, Slot, SnapshotMark, groups::GroupNumber, lone::LoneEntry},
     entry::{Entry, EntryId, Index},
     envelope::Mode,
     hard_state::HardState,

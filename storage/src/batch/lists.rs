@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use super::one_or_many::OneOrMany;
+use super::OneOrMany;
 use crate::entry::Entry;
 
 /// The entries of one operation.
@@ -38,6 +38,6 @@ impl<'a> From<&'a [Entry]> for EntryList<'a> {
 
 impl From<Vec<Entry>> for EntryList<'_> {
     fn from(entries: Vec<Entry>) -> Self {
-        Self::Owned(OneOrMany::Many(entries))
+        Self::Owned(entries.into())
     }
 }

@@ -44,7 +44,6 @@ pub(crate) mod hard_state;
 pub(crate) mod lists;
 pub(crate) mod lone;
 pub(crate) mod mend;
-pub(crate) mod one_or_many;
 mod pack;
 pub(crate) mod packed;
 mod places;
@@ -81,6 +80,9 @@ use crate::{
     entry::{Entry, EntryId, Index},
     hard_state::HardState,
 };
+
+/// A list that usually has one item, which then needs no allocation.
+pub(crate) type OneOrMany<T> = SmallVec<T, 1>;
 
 /// The length of a batch header.
 pub(crate) const BATCH_HEADER_LEN: usize = 40;

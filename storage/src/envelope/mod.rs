@@ -65,7 +65,7 @@ pub(crate) use self::{
     codec::{Codec, Content, Decoder, PlainChecksum},
     compress::{
         BlockCompressor, COMPRESS_LEN_MIN, LONG_BLOCK_LEN_MAX, compress_block, compress_copy,
-        compress_part, decompress_block, decompress_exact, is_plausible_block, with_joined,
+        compress_part, decompress_block, is_plausible_block, with_joined,
     },
     encrypt::{Context, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, SnapshotPart, random},
     key::{KEY_BLOCK_LEN, KeyBlock},

@@ -143,8 +143,8 @@ impl Effect {
 
     /// Whether the batch appends one run of entries to the group, and changes at most its hard state
     /// and its slots beside that.
-    pub(crate) const fn is_plain_append(&self) -> bool {
-        matches!(self.changes, Changes::One(Change::Entries(_)))
+    pub(crate) fn is_plain_append(&self) -> bool {
+        matches!(self.changes[..], [Change::Entries(_)])
     }
 
     /// Whether [`undo::Undo::Ends`] can revert this effect on the version `before`.

@@ -9,9 +9,8 @@ use std::borrow::Cow;
 
 use crate::{
     batch::{
-        META_LEN_MAX, META_SLOTS_MAX, Op, Slot,
+        META_LEN_MAX, META_SLOTS_MAX, OneOrMany, Op, Slot,
         change::{AppendedRun, Change, try_for_each_change},
-        one_or_many::OneOrMany,
         slots::Slots,
         state::LogState,
     },

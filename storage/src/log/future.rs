@@ -5,12 +5,13 @@
 use std::{
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll, Waker},
 };
 
 use crate::{
     error::Result,
+    fs::lock_unpoisoned as lock,
     log::{Syncer, Ticket},
 };
 
@@ -64,10 +65,6 @@ impl Future for Durable {
             FutureState::Taken => panic!("a future of the log was polled after it had resolved"),
         }
     }
-}
-
-fn lock(state: &Mutex<FutureState>) -> MutexGuard<'_, FutureState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -19,9 +19,8 @@ use self::{table::GroupTable, writer::GroupWriter};
 use super::{Log, Ticket, checked, engine::Engine, open_or_create};
 use crate::{
     batch::{
-        Batch, Format, Op,
+        Batch, Format, OneOrMany, Op,
         groups::{NewGroup, write::GroupOps},
-        one_or_many::OneOrMany,
     },
     core::Wait,
     entry::Index,

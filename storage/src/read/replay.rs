@@ -27,7 +27,7 @@ use crate::{
     layout::SegmentId,
     read::decode::LazyDecoder,
     read::{
-        Entries, LogReader,
+        Entries,
         published::PublishedLog,
         runs::{RunScan, SectionRun, scanned_len},
     },

@@ -20,9 +20,9 @@ pub(crate) use self::ending::WalkEnd;
 use self::ending::clean_end;
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, PAGE, PlainAppend,
-        SECTION_HEADER_LEN, SlotId,
-        change::{Change, Changes},
+        BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, OneOrMany, PAGE,
+        PlainAppend, SECTION_HEADER_LEN, SlotId,
+        change::Change,
         end_mark::MARKER_TAG,
         groups::{
             attribution::{GapAttribution, LostRange},
@@ -31,7 +31,6 @@ use crate::{
             rows::DecodedState,
         },
         is_zero,
-        one_or_many::OneOrMany,
     },
     error::{Evidence, Result},
     layout::SegmentId,
@@ -390,9 +389,9 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         if let Ok(Some(PlainAppend { number, link, run })) = at.bodies {
             // A plain append does not change the hard state.
             self.marker_due = false;
-            let changes = Changes::One(Change::Entries(run));
+            let changes = [Change::Entries(run)].into();
             let group = GroupChange { number, link, changes, ..GroupChange::default() };
-            let changes = GroupChanges::Writes(OneOrMany::One(group));
+            let changes = GroupChanges::Writes([group].into());
             self.length.add(self.segment, at, &changes);
             return (self.each)(WalkEvent::Batch(at, bytes, changes));
         }

@@ -9,10 +9,9 @@ use super::{
 };
 use crate::{
     batch::{
-        BatchHeader, DecodeError, GroupSection, GroupSections, Section, SlotId,
+        BatchHeader, DecodeError, GroupSection, GroupSections, OneOrMany, Section, SlotId,
         change::{AppendedRun, Change, Changes},
         hard_state::GroupHardState,
-        one_or_many::OneOrMany,
         packed::Blocks,
         stored::Lost,
     },
@@ -68,7 +67,7 @@ impl RewriteRecord {
 impl GroupChanges {
     /// Wraps changes that apply only to group 0.
     pub(crate) fn for_group0(changes: Changes) -> Self {
-        Self::Writes(OneOrMany::One(GroupChange { changes, ..GroupChange::default() }))
+        Self::Writes([GroupChange { changes, ..GroupChange::default() }].into())
     }
 
     /// Removes every [`Change::AcknowledgeLoss`], the change that clears `maybe_lost`.

@@ -146,7 +146,7 @@ impl GroupChanges {
         };
         let has_changes = match &mut self {
             Self::Writes(groups) => {
-                groups.retain(keep);
+                groups.retain_mut(keep);
                 !groups.is_empty()
             }
             Self::Rewritten(_) => false,

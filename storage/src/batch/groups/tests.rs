@@ -22,9 +22,7 @@ use crate::{
         change::{AppendedRun, changes_of_ops},
         complete_header,
         hard_state::GroupHardState,
-        kind,
-        one_or_many::OneOrMany,
-        pad_to_block,
+        kind, pad_to_block,
         state::LogState,
         stored::{Lost, StoredEntries, StoredEntry, plain_checksum},
         tests::with_sections,
@@ -87,7 +85,7 @@ fn multi_group_batch_round_trips() {
     ];
     assert_eq!(
         decode_without_locations(&header, &bytes),
-        Ok(GroupChanges::Writes(OneOrMany::Many(expected)))
+        Ok(GroupChanges::Writes(expected.into()))
     );
     // The single-log decoder rejects the batch.
     assert_eq!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes), Err(DecodeError::Malformed));
@@ -413,7 +411,7 @@ proptest! {
         });
         let decoded = decode_without_locations(&header, &bytes).unwrap();
         prop_assert_eq!(decoded.per_group(), expected.collect::<Vec<_>>());
-        let is_inline = matches!(decoded, GroupChanges::Writes(OneOrMany::One(_)));
+        let is_inline = matches!(decoded, GroupChanges::Writes(groups) if !groups.spilled());
         prop_assert_eq!(is_inline, parts.len() == 1);
     }
 

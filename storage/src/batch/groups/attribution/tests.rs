@@ -4,10 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::{
-    batch::{
-        groups::{NewGroup, SharedState, changes::GroupChange},
-        one_or_many::OneOrMany,
-    },
+    batch::groups::{NewGroup, SharedState, changes::GroupChange},
     fs::sim::Rng,
 };
 
@@ -85,7 +82,7 @@ impl SegmentModel {
             self.created.push(self.next);
             self.next += 1;
         }
-        self.records.push(Record::Batch(seq, GroupChanges::Writes(OneOrMany::Many(all))));
+        self.records.push(Record::Batch(seq, GroupChanges::Writes(all.into())));
         if is_marked && (action < 4 || self.rng.below(5) == 0) {
             self.marker(false);
         }
