@@ -108,8 +108,8 @@ pub(crate) struct Assessment {
     pub(crate) lost_segments: BTreeSet<SegmentId>,
     /// See [`ChainWalk::foreign`](chain::ChainWalk::foreign).
     pub(crate) foreign: Vec<SegmentId>,
-    /// The live groups by number. Group 0 is present unless `segments` is empty. The logs are boxed,
-    /// because ascending insertions leave each node of the tree half empty.
+    /// The live groups by number. Group 0 is present unless `segments` is empty. The logs are
+    /// boxed, because ascending insertions leave each node of the tree half empty.
     pub(crate) logs: BTreeMap<GroupNumber, Box<AssessedLog>>,
     /// The state that belongs to no group.
     pub(crate) shared: SharedState,

@@ -64,7 +64,8 @@ impl<'a> FileLocation<'a> {
         }
     }
 
-    /// Fills `buf` from `file`, which was opened here. The read is short only at the end of the file.
+    /// Fills `buf` from `file`, which was opened here. The read is short only at the end of the
+    /// file.
     pub(super) fn read(self, file: &dyn File, buf: &mut [u8], offset: u64) -> Result<usize> {
         read_full(file, buf, offset).map_err(|e| self.error("read", e))
     }

@@ -11,8 +11,8 @@
 //!
 //! An application without terms stores every entry with term 0, and keeps the real term in the
 //! payload. Equal ids then prove nothing. Both logs hold an entry only if its payloads are equal, or
-//! by the evidence in [`termless`](super::termless), and no unconfirmed entry is copied. With the openraft adapter,
-//! different payloads prove nothing, and the ids decide.
+//! by the evidence in [`termless`](super::termless), and no unconfirmed entry is copied. With the
+//! openraft adapter, different payloads prove nothing, and the ids decide.
 //!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
@@ -94,10 +94,10 @@ struct Agreement {
 }
 
 impl LogPair<'_> {
-    /// Chooses the ranges of `replica` that replace the unusable ranges of `local`, up to but excluding
-    /// `known_end`. If the end of the local log is lost, continues past `known_end` until the replica's
-    /// end, or its first entry of a term that the local node never saw. Stops at an entry that is
-    /// unusable in both logs.
+    /// Chooses the ranges of `replica` that replace the unusable ranges of `local`, up to but
+    /// excluding `known_end`. If the end of the local log is lost, continues past `known_end` until
+    /// the replica's end, or its first entry of a term that the local node never saw. Stops at an
+    /// entry that is unusable in both logs.
     pub(super) fn merge(self, known_end: Index) -> Result<MergedEntries, RepairError> {
         let Self { local, replica } = self;
         let ours = &local.log.ledger;
@@ -106,8 +106,8 @@ impl LogPair<'_> {
         let agreement = self.check_agreement()?;
         check_bases(ours, theirs)?;
         check_committed_last(local.log, replica.log)?;
-        // A log cannot have held an entry whose term is higher than the term in its hard state. Term 0
-        // means that the application stores its hard state elsewhere.
+        // A log cannot have held an entry whose term is higher than the term in its hard state.
+        // Term 0 means that the application stores its hard state elsewhere.
         let term =
             Some(ours.state.hard_state.term).filter(|term| *term > 0 && !local.log.hidden.vote);
         let is_later = |id: EntryId| term.is_some_and(|term| id.term > term);
@@ -149,6 +149,7 @@ impl LogPair<'_> {
         Ok(merged)
     }
 
+    /// Returns whether the replica is shown to hold, or to have just trimmed, the local entry `own`.
     pub(super) fn is_in_replica(self, own: KnownId) -> Result<bool> {
         let Self { local, replica } = self;
         let EntryId { index: at, term, .. } = own.id();
@@ -161,13 +162,14 @@ impl LogPair<'_> {
         Ok(are_readable && fingerprints(local, at..=at)? == fingerprints(replica, at..=at)?)
     }
 
-    /// Returns the first copy that may be the entry of a deposed leader, and that must not stay in the
-    /// log until the next leader checks it. That is a copy that is not shown to follow the local entry
-    /// before it, or an unconfirmed copy that
+    /// Returns the first copy that may be the entry of a deposed leader, and that must not stay in
+    /// the log until the next leader checks it. That is a copy that is not shown to follow the
+    /// local entry before it, or an unconfirmed copy that
     ///
     /// - precedes a local entry,
     /// - stands for a committed entry, or
-    /// - takes the place of a different entry, unless the current leader would have replaced that too.
+    /// - takes the place of a different entry, unless the current leader would have replaced that
+    ///   too.
     fn first_doubtful(self, merged: &MergedEntries, agreement: Agreement) -> Option<Index> {
         let local = self.local.log;
         let (ours, theirs) = (&local.ledger, &self.replica.log.ledger);
@@ -197,8 +199,8 @@ impl LogPair<'_> {
         [unjoined, unshared.or(unconfirmed), stranded].into_iter().flatten().min()
     }
 
-    /// Returns the first local entry after a copy that nothing shows to be the entry which it replaces.
-    /// The replica may have committed another leader's.
+    /// Returns the first local entry after a copy that nothing shows to be the entry which it
+    /// replaces. The replica may have committed another leader's.
     fn first_stranded(self, sources: &[Source], agreement: Agreement) -> Option<Index> {
         let local = self.local.log;
         let (ours, theirs) = (&local.ledger, &self.replica.log.ledger);
@@ -287,7 +289,6 @@ impl LogPair<'_> {
     }
 }
 
-/// Returns whether the replica is shown to hold, or to have just trimmed, the local entry `own`.
 /// Checks that the logs agree on the entry just before the first one of each, and that the replica
 /// agrees with the local snapshot if the local entry cannot be compared.
 fn check_bases(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {

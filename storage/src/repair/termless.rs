@@ -40,7 +40,8 @@ impl<'a> LogPair<'a> {
         Ok(identified)
     }
 
-    /// it was after them.
+    /// Returns whether the replica is a backup that includes all lost batches, and has the entry
+    /// `index` as it was after them.
     pub(super) fn has_lost_batches(self, index: Index) -> bool {
         let Self { local, replica } = self;
         let newest = local.log.lost_in.max(local.log.indexed_loss_in);
@@ -57,8 +58,8 @@ impl<'a> LogPair<'a> {
         (is_named || is_held) && starts.all(|start| start.segment <= id)
     }
 
-    /// Returns those of `indexes`, the corrupt payloads of the batch at `site`, whose copies in the replica
-    /// match the batch's digest.
+    /// Returns those of `indexes`, the corrupt payloads of the batch at `site`, whose copies in the
+    /// replica match the batch's digest.
     fn confirmed_by_digest(self, site: Site, indexes: &[Index]) -> Result<Vec<Index>> {
         let Self { local, replica } = self;
         let mut copies = BTreeMap::new();
@@ -93,7 +94,6 @@ impl<'a> LogPair<'a> {
     }
 }
 
-/// Returns whether the replica is a backup that includes all lost batches, and has the entry `index` as
 /// Returns the batch at which the range of the entry `index` starts.
 fn start_of(log: LogSource<'_>, index: Index) -> Option<Site> {
     Some(log.log.ledger.range_at(index)?.status.location()?.site())

@@ -33,8 +33,8 @@ impl Ledger {
         self.edit(&[trim, Change::Mark(mark)]);
     }
 
-    /// Truncates the log at the index of `id` if it contradicts that entry. This is safe because a peer
-    /// supplies a conflicting entry only if that is committed.
+    /// Truncates the log at the index of `id` if it contradicts that entry. This is safe because a
+    /// peer supplies a conflicting entry only if that is committed.
     pub(crate) fn accept_entry(&mut self, id: KnownId) {
         let index = id.id().index;
         let next = self.anchor(index).map(KnownId::Stored);
@@ -43,7 +43,8 @@ impl Ledger {
         }
     }
 
-    /// Drops all entries from `from` on. This is not a loss: the cluster committed other entries there.
+    /// Drops all entries from `from` on. This is not a loss: the cluster committed other entries
+    /// there.
     pub(crate) fn accept_truncation(&mut self, from: Index) {
         self.edit(&[Change::Truncate(from.max(self.state.first))]);
     }

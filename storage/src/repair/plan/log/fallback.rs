@@ -166,8 +166,8 @@ impl LogPlanner<'_> {
 }
 
 impl LogPair<'_> {
-    /// Returns whether the logs, which conflict at `index`, hold entries of different leaders there and
-    /// are shown to share the entry before.
+    /// Returns whether the logs, which conflict at `index`, hold entries of different leaders there
+    /// and are shown to share the entry before.
     fn diverges_at(self, index: Index) -> Result<bool> {
         let ledgers = [&self.local.log.ledger, &self.replica.log.ledger];
         let differs = ledgers.iter().all(|ledger| ledger.known_id(index).is_some())
@@ -188,7 +188,8 @@ impl LogPair<'_> {
         if next.term == 0
             && let Some(later) = ledger.anchor(id.index.saturating_add(1))
         {
-            // The replica may have trimmed the snapshot's last entry, and then has no payload for it.
+            // The replica may have trimmed the snapshot's last entry, and then has no payload for
+            // it.
             return self.is_in_replica(KnownId::Stored(later));
         }
         self.is_in_replica(KnownId::Stored(next))
