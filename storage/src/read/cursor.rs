@@ -157,11 +157,24 @@ impl RunCursor {
     /// Reads and verifies the entry `index`, which must be in the cursor's run.
     #[inline]
     pub(super) fn read(&mut self, log: &PublishedLog, index: Index) -> Result<StoredEntry> {
-        // This saves the read of the batch that its digest would take.
-        self.is_batch_verified();
         let payload = self.payload(index);
         let bytes = payload.bytes_in(&self.payloads, self.copies);
+        // The segment may not remember a batch that has just passed, and would read it again.
+        if self.is_batch_verified() {
+            return log.read_from_verified_batch(
+                &self.segment,
+                &payload,
+                bytes,
+                &mut self.last_block,
+            );
+        }
         log.read_payload(&self.segment, &payload, bytes, &mut self.last_block)
+    }
+
+    /// Converts a file offset to one in `payloads`. The result is out of bounds if it is not there.
+    #[inline]
+    fn in_payloads(&self, offset: u64) -> usize {
+        usize::try_from(offset.wrapping_sub(self.payloads.base)).unwrap_or(usize::MAX)
     }
 
     /// Whether the batch needs no check of its digest, or passes that without a further read.
@@ -183,7 +196,7 @@ impl RunCursor {
         let mut from = self.start;
         for index in index..end.min(self.run.next).min(index.saturating_add(VERIFY_AHEAD)) {
             let (to, stored_crc) = self.tables.table_entry(&self.run, index);
-            let payload = self.payloads.get(&(from..to));
+            let payload = self.payloads.bytes.get(self.in_payloads(from)..self.in_payloads(to));
             if from - self.start > VERIFY_AHEAD_BYTES || payload.map(&hash) != Some(stored_crc) {
                 return;
             }
@@ -200,7 +213,8 @@ impl RunCursor {
         debug_assert!(self.is_at(index), "entry {index} is not in {:?}", self.run);
         debug_assert_eq!(self.start, self.tables.payload_start(&self.run, index), "entry {index}");
         let (end, _) = self.tables.table_entry(&self.run, index);
-        let payload = self.payloads.bytes.slice_ref(self.payloads.get(&(self.start..end))?);
+        let payload =
+            self.payloads.bytes.slice(self.in_payloads(self.start)..self.in_payloads(end));
         self.start = end;
         Some(Entry { id: EntryId { index, ..self.run.first }, payload })
     }

@@ -320,18 +320,34 @@ impl PublishedLog {
         bytes: Option<Bytes>,
         last: &mut LastBlock,
     ) -> Result<StoredEntry> {
-        let (start, len) = (payload.range.start, payload.len());
-        let corrupt = || corrupt_entry(segment, start, payload.id.index, Reason::Payload);
         let io = |e| Error::io("read", &segment.path, e);
-        if len > 0 && !segment.verify_batch(payload.batch).map_err(io)? {
-            return Err(corrupt());
+        if payload.len() > 0 && !segment.verify_batch(payload.batch).map_err(io)? {
+            return Err(corrupt_entry(
+                segment,
+                payload.range.start,
+                payload.id.index,
+                Reason::Payload,
+            ));
         }
-        let read = || self.read_region(segment, start, len).map(|region| region.bytes);
+        self.read_from_verified_batch(segment, payload, bytes, last)
+    }
+
+    /// Like [`Self::read_payload`], for a batch whose digest has passed.
+    #[inline]
+    pub(super) fn read_from_verified_batch(
+        &self,
+        segment: &Segment,
+        payload: &PayloadRef,
+        bytes: Option<Bytes>,
+        last: &mut LastBlock,
+    ) -> Result<StoredEntry> {
+        let start = payload.range.start;
+        let read = || self.read_region(segment, start, payload.len()).map(|region| region.bytes);
         payload.verified(last, || bytes.map_or_else(read, Ok))?.ok_or_else(|| {
             if !segment.verified.has_damage() {
                 segment.verified.distrust_all();
             }
-            corrupt()
+            corrupt_entry(segment, start, payload.id.index, Reason::Payload)
         })
     }
 

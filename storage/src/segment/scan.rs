@@ -30,10 +30,6 @@ use crate::{
 /// The number of bytes to read ahead.
 pub(crate) const CHUNK: usize = 256 << 10;
 
-/// The first read of a scan is shorter. The page faults of a new buffer take longer than the scan of
-/// a nearly empty segment.
-const FIRST_CHUNK: usize = 64 << 10;
-
 /// The bytes that a [`BufferedReader`] has read. They can outlive it.
 #[derive(Default)]
 pub(crate) struct Buffer {
@@ -83,8 +79,8 @@ impl<'a> BufferedReader<'a> {
         let have = self.buffer.tail(offset).len();
         if have < want {
             let kept = if self.step.is_some() { have } else { 0 };
-            let chunk = if self.buffer.bytes.is_empty() { FIRST_CHUNK } else { CHUNK };
-            let ahead = want.max(kept + self.step.unwrap_or(chunk));
+
+            let ahead = want.max(kept + self.step.unwrap_or(CHUNK));
             match self.load(offset, ahead, kept) {
                 // The error may be in the read-ahead range, so retry with only the requested bytes.
                 Err(_) if want < ahead => self.load(offset, want, 0)?,
@@ -463,9 +459,9 @@ fn next_magic(
 
 /// Returns the offset after the last nonzero byte in `from..end`, or `from` if all bytes are zero.
 pub(crate) fn content_end(file: &dyn File, from: u64, end: u64) -> io::Result<u64> {
-    let mut reader = BufferedReader { step: Some(FIRST_CHUNK), ..BufferedReader::new(file, end) };
+    let mut reader = BufferedReader::new(file, end);
     let (mut offset, mut content) = (from, from);
-    while let bytes @ [_, ..] = reader.get(offset, FIRST_CHUNK)? {
+    while let bytes @ [_, ..] = reader.get(offset, CHUNK)? {
         if !is_zero(bytes) {
             content = offset + bytes.iter().rposition(|&byte| byte != 0).unwrap_or(0) as u64 + 1;
         }

@@ -104,7 +104,7 @@ fn push_rest_of_len(out: &mut Vec<u8>, len: usize) {
 #[cfg(all(test, feature = "compression"))]
 mod tests {
     use crate::{
-        envelope::{compress_block, compress_part, decompress_exact},
+        envelope::{compress::decompress_exact, compress_block, compress_part},
         fs::sim::Rng,
     };
 

@@ -7,7 +7,7 @@ use hardlog_effort::{budget, payloads::Payloads, setting};
 
 use super::*;
 use crate::{
-    Batch, Class, GroupBatch, Groups, HardState, Options,
+    Batch, Class, GroupBatch, Groups, HardState, LogReader, Options,
     fs::{
         Dir,
         sim::{Call, EIO, EMFILE, Effect, Fault, Rng, SimFs, When},
