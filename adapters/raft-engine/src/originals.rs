@@ -11,8 +11,10 @@ use std::{
     fmt::Write,
     fs, io,
     path::{self, Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, Mutex, OnceLock, Weak},
 };
+
+use hardlog::internal::lock_unpoisoned;
 
 use crate::{
     Error, Result,
@@ -47,7 +49,7 @@ impl Originals {
     /// Lets all engines of this process delete these files, until the result is dropped.
     pub(crate) fn share(self) -> Arc<Self> {
         let shared = Arc::new(self);
-        let mut open = lock_open();
+        let mut open = lock_unpoisoned(&OPEN);
         open.retain(|originals| originals.strong_count() > 0);
         open.push(Arc::downgrade(&shared));
         shared
@@ -55,7 +57,7 @@ impl Originals {
 
     /// Ends the sharing, and waits for any deletion by another engine.
     pub(crate) fn unshare(self: Arc<Self>) {
-        lock_open().retain(|other| other.as_ptr() != Arc::as_ptr(&self));
+        lock_unpoisoned(&OPEN).retain(|other| other.as_ptr() != Arc::as_ptr(&self));
     }
 
     /// Deletes the verified files of the open engines on this volume.
@@ -88,7 +90,7 @@ impl Originals {
     fn for_each_on_volume(&self, mut visit: impl FnMut(&Self)) {
         let volume = self.volumes()[0];
         // The lock also makes other writers wait until the space is free.
-        for other in lock_open().iter().filter_map(Weak::upgrade) {
+        for other in lock_unpoisoned(&OPEN).iter().filter_map(Weak::upgrade) {
             if other.volumes().contains(&volume) {
                 visit(&other);
             }
@@ -103,15 +105,14 @@ impl Originals {
         }
         let Some(text) = read_list(&self.dirs[0])? else { return Ok(()) };
         let listed: HashSet<_> = text.split(|byte| *byte == b'\n').collect();
+        let is_listed = |name: &&String| is_data(name) && listed.contains(name.as_bytes());
         for parent in self.dirs.iter().rev() {
             if read_list(parent)?.as_ref() != Some(&text) {
                 continue;
             }
             let dir = &parent.join(ORIGINAL);
             let mut bytes = 0;
-            for name in
-                names(dir)?.iter().filter(|it| is_data(it) && listed.contains(it.as_bytes()))
-            {
+            for name in names(dir)?.iter().filter(is_listed) {
                 let file = dir.join(name);
                 bytes += file_len(&file);
                 step()?;
@@ -160,10 +161,6 @@ impl Originals {
         }
         advice
     }
-}
-
-fn lock_open() -> MutexGuard<'static, Vec<Weak<Originals>>> {
-    OPEN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The list among the originals of `dir`, if there is one.

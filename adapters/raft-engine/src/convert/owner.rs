@@ -72,11 +72,6 @@ impl Owner {
         Self::of(newest.unwrap_or(&directories.main), &directories.main, caller)
     }
 
-    /// Whether the service cannot use the files that the user `creator` keeps.
-    fn is_locked_out_by(&self, creator: u32) -> bool {
-        self.is_other_than(creator) && !self.is_shared
-    }
-
     /// Whether the service may lack access that a process of the user `uid` has.
     fn is_other_than(&self, uid: u32) -> bool {
         self.caller == Caller::Tool && ![uid, ROOT_UID].contains(&self.uid)
@@ -151,7 +146,8 @@ impl Owner {
         // Root can use the files of any user.
         if ![before.uid(), ROOT_UID].contains(&self.uid)
             && fchown(file, Some(self.uid), None).is_err()
-            && self.is_locked_out_by(before.uid())
+            && self.is_other_than(before.uid())
+            && !self.is_shared
         {
             return Err(self.refusal());
         }
