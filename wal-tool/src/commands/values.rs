@@ -9,9 +9,9 @@ use hardlog::{
     DataLoss, Error, MasterKey,
     fs::Fs,
     inspect::{Condition, GroupSummary, LiveEntries, LiveItem, Outcome},
-    internal::LogItem,
+    internal::{LogItem, is_companion},
 };
-use hardlog_adapter_core::key_values::{Header, OWNER_SLOT, Replay, join_head};
+use hardlog_adapter_core::key_values::{Header, Replay, join_head};
 use serde::Serialize;
 use serde_json::json;
 
@@ -129,7 +129,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 fn region_id(group: &GroupSummary) -> Option<u64> {
     match Header::decode(&head_of(group)) {
         Some((header, _)) => header.id.or(group.key),
-        None if is_damaged(group) && group.log.slot(OWNER_SLOT).is_none() => group.key,
+        None if is_damaged(group) && !is_companion(|key| group.log.slot(key)) => group.key,
         None => None,
     }
 }

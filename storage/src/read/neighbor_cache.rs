@@ -1,0 +1,123 @@
+//! Keeps the payloads that follow a [lone entry](crate::batch::lone) in its compressed block.
+//!
+//! An application that reads its groups in turn, in the order in which its batches have them, soon
+//! asks for those neighbors. Each would otherwise cost two reads and a decompression. Whole blocks
+//! would not help, because the entries of a few groups already touch all of them.
+//!
+//! A full cache accepts nothing. The reads cycle through the batches, so any eviction would remove
+//! neighbors before their turn. The background worker instead empties a cache that has no hits.
+//!
+//! TUNING: without it, reading each group in turn takes about twice as long in
+//! `benches/performance DIR packed`.
+//!
+//! INVARIANT: the bytes come from a block that matched its CRC, and the batch at an offset of a
+//! segment never changes. A payload is still verified when it is taken.
+
+use std::{
+    collections::HashMap,
+    fmt, mem,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+
+use crate::{
+    batch::{crc, lone::LoneEntry, packed::Block},
+    layout::SegmentId,
+};
+
+/// Four neighbors save four reads in five. More would leave room for fewer batches.
+const NEIGHBOR_COUNT: usize = 4;
+/// The allocator's overhead, and a place in a table that may be half empty.
+const OVERHEAD: usize = 16 + 2 * size_of::<(BatchKey, Neighbors)>();
+
+/// The segment and the offset of a batch.
+pub(super) type BatchKey = (SegmentId, u32);
+
+/// A decompressed part of a block.
+pub(super) struct Neighbors {
+    pub(super) block: Block,
+    /// The plain offset of `bytes`.
+    pub(super) start: usize,
+    pub(super) bytes: Box<[u8]>,
+}
+
+pub(crate) struct NeighborCache {
+    len_max: usize,
+    contents: Mutex<Contents>,
+}
+
+#[derive(Default)]
+struct Contents {
+    batches: HashMap<BatchKey, Neighbors>,
+    len: usize,
+    has_hit: bool,
+}
+
+impl NeighborCache {
+    pub(super) fn new(len_max: u64) -> Self {
+        Self { len_max: len_max.try_into().unwrap_or(usize::MAX), contents: Mutex::default() }
+    }
+
+    /// Returns a verified payload and its CRC. A miss drops the batch's neighbors.
+    pub(super) fn get(&self, batch: BatchKey, lone: LoneEntry) -> Option<(Bytes, u32)> {
+        let contents = &mut *self.contents();
+        let found = contents.batches.get(&batch)?.payload(lone);
+        match found {
+            Some(_) => contents.has_hit = true,
+            None => contents.len -= contents.batches.remove(&batch)?.memory_use(),
+        }
+        found
+    }
+
+    /// Returns how many of the bytes after a payload of `len` bytes the cache would accept.
+    pub(super) fn wanted_len(&self, len: usize) -> usize {
+        let wanted = NEIGHBOR_COUNT * len + len / 4;
+        if self.contents().len + OVERHEAD + wanted <= self.len_max { wanted } else { 0 }
+    }
+
+    pub(super) fn insert(&self, batch: BatchKey, neighbors: Neighbors) {
+        let mut contents = self.contents();
+        if !neighbors.bytes.is_empty() && contents.len + neighbors.memory_use() <= self.len_max {
+            contents.len += neighbors.memory_use();
+            contents.len -=
+                contents.batches.insert(batch, neighbors).map_or(0, |it| it.memory_use());
+        }
+    }
+
+    pub(super) fn clear(&self) {
+        let contents = mem::take(&mut *self.contents());
+        drop(contents);
+    }
+
+    /// Empties the cache unless it had a hit since the last call.
+    pub(crate) fn release_if_unused(&self) {
+        if !mem::take(&mut self.contents().has_hit) {
+            self.clear();
+        }
+    }
+
+    fn contents(&self) -> MutexGuard<'_, Contents> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Neighbors {
+    fn payload(&self, lone: LoneEntry) -> Option<(Bytes, u32)> {
+        let plain = lone.plain();
+        let payload = self.bytes.get(plain.start.checked_sub(self.start)?..)?.get(..plain.len())?;
+        let stored_crc = lone.crc_at(&self.block.locate(plain));
+        (crc::hash(payload) == stored_crc).then(|| (Bytes::copy_from_slice(payload), stored_crc))
+    }
+
+    const fn memory_use(&self) -> usize {
+        OVERHEAD + self.bytes.len()
+    }
+}
+
+impl fmt::Debug for NeighborCache {
+    /// Omits the contents, which are the application's data.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NeighborCache").field("len", &self.contents().len).finish_non_exhaustive()
+    }
+}
