@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{
     BATCH_HEADER_LEN, BLOCK_LEN, BatchHeader, LONE_BLOCK_LEN_MAX, crc,
-    packed::{BLOCK_ROW_LEN, Blocks, Extent, LastBlock, PACKED_PREFIX_LEN},
+    packed::{BLOCK_ROW_LEN, Block, Blocks, Extent, LastBlock, PACKED_PREFIX_LEN},
 };
 
 /// The widths of the fields of [`LoneEntry::position`]. Beside a longer payload, the header costs
@@ -40,15 +40,16 @@ impl LoneEntry {
     }
 
     /// Returns the payload and its CRC, unless it is damaged. `get` returns a range of the batch, which
-    /// is at `offset` of a segment with `salt`. The caller checks the digest.
+    /// is at `offset` of a segment with `salt`. The caller checks the digest. If the payload is in a
+    /// compressed block, `neighbors` gets that and its bytes after the payload.
     ///
     /// A lost write leaves an older batch in a recycled file. Only the magic reveals that, because
     /// records that contain their own CRC can all have the same one.
     pub(crate) fn read<'a>(
         self,
-        (salt, offset): (u64, u64),
-        is_recycled: bool,
+        (salt, offset, is_recycled): (u64, u64, bool),
         mut get: impl FnMut(Range<usize>) -> Option<Cow<'a, [u8]>>,
+        neighbors: impl FnOnce(Block, &[u8]),
     ) -> Option<(Bytes, u32)> {
         let plain = self.plain();
         if plain.is_empty() {
@@ -60,29 +61,29 @@ impl LoneEntry {
         };
         let mut prefix =
             |len| get(0..len).filter(|it| BatchHeader::peek(it, salt, offset).is_some());
-        let mut extent = Extent { stored: plain.clone(), in_block: None };
+        let mut block = None;
         if self.has_blocks() {
-            let block = Blocks::of_prefix(&prefix(self.prefix_len())?)?.containing(plain.start)?;
-            extent = block.locate(plain);
-            (extent.in_block.is_none() || block.plain.len() <= LONE_BLOCK_LEN_MAX).then_some(())?;
+            block = Some(Blocks::of_prefix(&prefix(self.prefix_len())?)?.containing(plain.start)?);
         } else if is_recycled {
             prefix(BATCH_HEADER_LEN)?;
         }
+        let whole = || Extent { stored: plain.clone(), in_block: None };
+        let extent = block.as_ref().map_or_else(whole, |block| block.locate(plain.clone()));
         let (stored, payload_crc) = (get(extent.stored.clone())?, self.crc_at(&extent));
-        let payload = match extent.in_block {
-            None => stored.into_owned().into(),
-            Some(in_block) => {
-                let mut block = LastBlock::default();
-                block.load(offset, &stored, in_block);
-                block.take(in_block)?
-            }
+        let verified =
+            |payload: Bytes| (crc::hash(&payload) == payload_crc).then_some((payload, payload_crc));
+        let Some((block, in_block)) = block.zip(extent.in_block) else {
+            return verified(stored.into_owned().into());
         };
-        (crc::hash(&payload) == payload_crc).then_some((payload, payload_crc))
+        (block.plain.len() <= LONE_BLOCK_LEN_MAX).then_some(())?;
+        let mut plain = LastBlock::default();
+        plain.load(offset, &stored, in_block);
+        verified(plain.take(in_block)?).inspect(|_| neighbors(block, plain.after(in_block)))
     }
 
     /// Returns the CRC of the payload, if `extent` is where it was stored.
     #[inline]
-    fn crc_at(self, extent: &Extent) -> u32 {
+    pub(crate) fn crc_at(self, extent: &Extent) -> u32 {
         if self.has_blocks() { self.crc ^ extent.digest() } else { self.crc }
     }
 

@@ -279,6 +279,11 @@ impl LastBlock {
         self.plain.get(payload.from as usize..)?.get(..payload.len as usize)
     }
 
+    /// Returns the bytes that follow a payload of this block.
+    pub(super) fn after(&self, payload: InBlock) -> &[u8] {
+        self.plain.get(payload.from as usize + payload.len as usize..).unwrap_or_default()
+    }
+
     /// Like [`Self::get`], with a buffer of its own, so that an entry keeps no neighbor in memory.
     pub(crate) fn take(&mut self, payload: InBlock) -> Option<Bytes> {
         if self.get(payload)?.len() < self.plain.len().max(self.plain.capacity() / 2) {

@@ -38,6 +38,17 @@ impl PublishedLog {
     ) -> Option<StoredEntry> {
         let lone = location.lone()?;
         let (segment, offset) = (location.segment, u64::from(location.row.offset));
+        let entry = |(payload, crc)| {
+            let entry = Entry { id: version.index.id(location.row.first)?, payload };
+            Some(StoredEntry { entry, checksum: plain_checksum(crc, &[]) })
+        };
+        let (cache, key) = (&self.shared.neighbors, (segment.id(), location.row.offset));
+        if lone.has_blocks()
+            && segment.verified.contains(offset)
+            && let Some(found) = cache.get(key, lone)
+        {
+            return entry(found);
+        }
         let header = &segment.header;
         // A short batch is read whole if its digest or its start would take a second read.
         let needs_start =
@@ -54,8 +65,7 @@ impl PublishedLog {
             Some(bytes) => Some(Cow::Borrowed(bytes)),
             None => Some(Cow::Owned(read(range.start, range.len())?.bytes.into())),
         };
-        let (payload, crc) = lone.read((header.salt, offset), header.recycled, get)?;
-        let entry = Entry { id: version.index.id(location.row.first)?, payload };
-        Some(StoredEntry { entry, checksum: plain_checksum(crc, &[]) })
+        let keep = |block, after: &[u8]| cache.insert(key, (block, lone), after);
+        entry(lone.read((header.salt, offset, header.recycled), get, keep)?)
     }
 }

@@ -25,6 +25,7 @@ pub(crate) mod live_batches;
 pub(crate) mod location_cache;
 mod lone;
 pub(crate) mod lookup;
+mod neighbor_cache;
 
 pub(crate) mod published;
 mod recent;

@@ -16,6 +16,7 @@
 use std::{
     collections::HashMap,
     fmt, mem,
+    ops::Range,
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
@@ -35,11 +36,11 @@ const OVERHEAD: usize = 16 + 2 * size_of::<(BatchKey, Neighbors)>();
 pub(super) type BatchKey = (SegmentId, u32);
 
 /// A decompressed part of a block.
-pub(super) struct Neighbors {
-    pub(super) block: Block,
+struct Neighbors {
+    block: Block,
     /// The plain offset of `bytes`.
-    pub(super) start: usize,
-    pub(super) bytes: Box<[u8]>,
+    start: usize,
+    bytes: Box<[u8]>,
 }
 
 pub(crate) struct NeighborCache {
@@ -70,15 +71,13 @@ impl NeighborCache {
         found
     }
 
-    /// Returns how many of the bytes after a payload of `len` bytes the cache would accept.
-    pub(super) fn wanted_len(&self, len: usize) -> usize {
-        let wanted = NEIGHBOR_COUNT * len + len / 4;
-        if self.contents().len + OVERHEAD + wanted <= self.len_max { wanted } else { 0 }
-    }
-
-    pub(super) fn insert(&self, batch: BatchKey, neighbors: Neighbors) {
+    /// Keeps the first of the bytes that follow the payload of `lone` in its block, if they fit.
+    pub(super) fn insert(&self, batch: BatchKey, (block, lone): (Block, LoneEntry), after: &[u8]) {
+        let Range { start, end } = lone.plain();
+        let len = after.len().min(NEIGHBOR_COUNT * (end - start) + (end - start) / 4);
         let mut contents = self.contents();
-        if !neighbors.bytes.is_empty() && contents.len + neighbors.memory_use() <= self.len_max {
+        if len > 0 && contents.len + OVERHEAD + len <= self.len_max {
+            let neighbors = Neighbors { block, start: end, bytes: after[..len].into() };
             contents.len += neighbors.memory_use();
             contents.len -=
                 contents.batches.insert(batch, neighbors).map_or(0, |it| it.memory_use());

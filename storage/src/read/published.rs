@@ -29,6 +29,7 @@ use crate::{
         faulty::{FaultyEntries, segments::DamagedSegments},
         header_cache::HeaderCache,
         location_cache::LocationCache,
+        neighbor_cache::NeighborCache,
     },
     segment::Segment,
     stream::stall::PendingIo,
@@ -38,6 +39,9 @@ use crate::{
 const CACHE_BASE_MAX: u64 = 16 << 20;
 /// The header cache is limited to that base divided by this number.
 const HEADER_CACHE_DIVISOR: u64 = 4;
+/// The neighbor cache is limited to the memory for unsynced batches divided by this number. It fills
+/// during a restart, when there are few of those.
+const NEIGHBOR_CACHE_DIVISOR: u64 = 2;
 
 /// The read state shared by all logs in a directory.
 #[derive(Debug)]
@@ -47,6 +51,7 @@ pub(crate) struct ReadShared {
     pub(super) on_damage: OnDamage,
     locations: LocationCache,
     pub(super) headers: HeaderCache,
+    pub(crate) neighbors: NeighborCache,
     pub(crate) pending_io: Arc<PendingIo>,
     pub(crate) codec: Codec,
     /// The groups in which a read has ever failed. The scrubber polls only these for work.
@@ -65,6 +70,7 @@ impl ReadShared {
             on_damage: options.on_damage,
             locations: LocationCache::new(usize::try_from(cache_max / 2).unwrap_or(usize::MAX)),
             headers: HeaderCache::new(cache_max / HEADER_CACHE_DIVISOR),
+            neighbors: NeighborCache::new(options.unsynced_memory_max() / NEIGHBOR_CACHE_DIVISOR),
             pending_io,
             codec,
             failed_groups,
@@ -85,6 +91,7 @@ impl ReadShared {
     /// Empties the caches.
     pub(crate) fn clear_caches(&self) {
         self.headers.clear();
+        self.neighbors.clear();
     }
 }
 

@@ -5,7 +5,7 @@
 //! INVARIANT: the payload matches a CRC that was taken from a verified header, and the index file
 //! protects that CRC with its own. In a segment with digests, the batch matches its digest too.
 
-use std::io;
+use std::{io, ops::Range};
 
 use bytes::Bytes;
 
@@ -39,9 +39,10 @@ pub(crate) fn read_payload(
             _ => return Ok(None),
         }
     }
-    let found = lone.read((header.salt, offset), header.recycled, |range| {
+    let get = |range: Range<usize>| {
         let read = read_up_to(file, offset + range.start as u64, range.len());
         read.map_err(|e| error = Some(e)).ok().map(Into::into)
-    });
+    };
+    let found = lone.read((header.salt, offset, header.recycled), get, |_, _| ());
     error.filter(|e| !is_unreadable(e)).map_or(Ok(found.map(|(payload, _)| payload)), Err)
 }

@@ -155,6 +155,7 @@ impl Worker {
             wal.deleter.shorten_segments();
             wal.report("restock the ballast", wal.with_space(SpaceReserve::audit));
             wal.report("unblock try_write", wal.requests.retry_failures());
+            wal.read_shared.neighbors.release_if_unused();
             wal.fs.close_idle();
             if wal.options.has_threads() {
                 wal.scrubs.start_if_due(wal);

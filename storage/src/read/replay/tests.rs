@@ -268,10 +268,38 @@ fn a_lone_entry_of_a_short_batch_takes_one_read() {
         // After the first group, the others share a page of each index file.
         assert_eq!(store.count(Call::Open, || store.check_reads()), 2 * 2);
         for reader in (0..GROUP_COUNT).map(|key| store.reader(key)) {
+            reader.published.shared.neighbors.clear();
             let read_all = || assert_eq!(reader.entries(1..41, u64::MAX).flatten().count(), 40);
             assert_eq!(store.count(Call::Read, read_all), 40);
             assert_eq!(store.count(Call::Read, || _ = reader.at(30).unwrap()), 1);
         }
+    }
+}
+
+#[test]
+#[cfg(feature = "compression")]
+fn groups_that_are_read_in_turn_share_reads_as_far_as_their_neighbors_fit_in_memory() {
+    let mut store = Store::interleaved(true);
+    let alone = 40 * GROUP_COUNT;
+    for (memory, releases, reads) in [
+        (1 << 20, 1, 1..alone / 3),
+        (80 << 10, 1, alone / 2..alone * 3 / 4),
+        (1 << 20, 2, alone..2 * alone),
+    ] {
+        store.fs = store.fs.kill_image();
+        let options = options(true).unsynced_max(memory);
+        store.groups = Groups::open_on(Arc::new(store.fs.clone()), options).unwrap().0;
+        let count = store.count(Call::Read, || {
+            for (&key, expected) in &store.model {
+                let reader = store.reader(key);
+                assert!(reader.entries(1..41, u64::MAX).map(Result::unwrap).eq(expected.clone()));
+                if key % 5 == 1 || releases > 1 {
+                    (0..releases)
+                        .for_each(|_| reader.published.shared.neighbors.release_if_unused());
+                }
+            }
+        });
+        assert!(reads.contains(&count), "{count} reads with {memory} bytes");
     }
 }
 
