@@ -13,7 +13,7 @@ use crate::{
     report::next,
 };
 
-/// The explanation of one code. The first sentence of `cause` also appears in docs/wal-tool.md.
+/// The explanation of one code.
 struct Explanation {
     cause: &'static str,
     danger: &'static str,

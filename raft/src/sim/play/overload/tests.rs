@@ -163,7 +163,7 @@ fn the_only_follower_gets_its_entries_over_a_slow_link() {
     assert_eq!(run.cluster.violation, None);
 }
 
-/// Prints the figures in `docs/reference.md`.
+/// Prints the throughput as a percentage of the capacity.
 #[test]
 #[ignore = "slow"]
 fn throughput_follows_the_offered_load_up_to_the_capacity() {
