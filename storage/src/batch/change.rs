@@ -79,35 +79,21 @@ pub(crate) fn try_for_each_change<E>(
     mut visit: impl FnMut(Change) -> Result<(), E>,
 ) -> Result<(), E> {
     for op in ops {
-        let change = match op {
-            Op::Entries(entries) => {
-                for run in runs(entries) {
-                    visit(run)?;
-                }
-                continue;
-            }
-            Op::Stored(stored) => {
-                runs(stored.entries()).try_for_each(&mut visit)?;
-                continue;
-            }
-            // The changes of a usual Ready get their own calls, which are inlined for that kind.
-            Op::HardState(hs) => {
-                visit(Change::HardState(*hs))?;
-                continue;
-            }
+        match op {
+            Op::Entries(entries) => runs(entries).try_for_each(&mut visit),
+            Op::Stored(stored) => runs(stored.entries()).try_for_each(&mut visit),
+            Op::HardState(hs) => visit(Change::HardState(*hs)),
             Op::Meta { key, class, value } => {
-                visit(Change::Meta(*key, Slot { class: *class, value: value.clone() }))?;
-                continue;
+                visit(Change::Meta(*key, Slot { class: *class, value: value.clone() }))
             }
-            Op::TruncateFrom(from) => Change::Truncate(*from),
-            Op::TrimBefore { first, prev } => Change::Trim(*first, *prev),
-            Op::Reset { first, prev } => Change::Reset(*first, *prev),
-            Op::SnapshotMark(mark) => Change::Mark(*mark),
-            Op::Refill(entry) => Change::Refill(entry.id),
-            Op::StoredRefill(stored) => Change::Refill(stored.entries()[0].id),
-            Op::AcknowledgeLoss => Change::AcknowledgeLoss,
-        };
-        visit(change)?;
+            Op::TruncateFrom(from) => visit(Change::Truncate(*from)),
+            Op::TrimBefore { first, prev } => visit(Change::Trim(*first, *prev)),
+            Op::Reset { first, prev } => visit(Change::Reset(*first, *prev)),
+            Op::SnapshotMark(mark) => visit(Change::Mark(*mark)),
+            Op::Refill(entry) => visit(Change::Refill(entry.id)),
+            Op::StoredRefill(stored) => visit(Change::Refill(stored.entries()[0].id)),
+            Op::AcknowledgeLoss => visit(Change::AcknowledgeLoss),
+        }?;
     }
     Ok(())
 }

@@ -356,9 +356,7 @@ pub(super) fn parse<const IS_COMPACT: bool>(
         kind::HARD_STATE => Section::HardState(at.hard_state()?),
         kind::META => Section::Meta(at.slot(body)?),
         kind::TRUNCATE_FROM => Section::TruncateFrom(at.index()?),
-        kind::TRIM_BEFORE => {
-            at.log_start().map(|(first, prev)| Section::TrimBefore(first, prev))?
-        }
+        kind::TRIM_BEFORE => at.log_start().map(|(to, prev)| Section::TrimBefore(to, prev))?,
         kind::RESET => at.log_start().map(|(first, prev)| Section::Reset(first, prev))?,
         kind::SNAPSHOT_MARK => Section::SnapshotMark(at.mark()?),
         kind::REFILL => {
@@ -497,9 +495,18 @@ impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
         // `first` may be `u64::MAX`, because an empty log can start one past the largest index.
         let first = self.u64()?;
         let has_prev = self.flag()?;
-        let term = self.u64()?;
-        let tag = self.u64()?;
-        Some((first, id_before(first, has_prev, term, tag)?))
+        Some((first, self.id_before(first, has_prev)?))
+    }
+
+    /// Reads the term and the tag of the entry before `end`, and returns its id if it `is_present`.
+    #[expect(clippy::option_option, reason = "distinguishes an absent id from invalid input")]
+    fn id_before(&mut self, end: Index, is_present: bool) -> Option<Option<EntryId>> {
+        let (term, tag) = (self.u64()?, self.u64()?);
+        if is_present {
+            Some(Some(EntryId { index: end.checked_sub(1)?, term, tag }))
+        } else {
+            Some(None)
+        }
     }
 
     fn mark(&mut self) -> Option<SnapshotMark> {
@@ -529,15 +536,15 @@ impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
         let has = |bit: u32| present >> bit & 1 == 1;
         let first = self.u64()?;
         let next = self.u64().filter(|&next| next >= first)?;
-        let prev = id_before(first, has(0), self.u64()?, self.u64()?)?;
+        let prev = self.id_before(first, has(0))?;
         // Earlier releases could record a last entry for a corrupt group that has no entries.
-        let last = id_before(next, has(1) && first < next, self.u64()?, self.u64()?)?;
+        let last = self.id_before(next, has(1) && first < next)?;
         let term: Term = self.u64()?;
         let vote = self.u64()?;
         let commit: Index = self.u64()?;
         let hard_state = HardState { term, vote: has(2).then_some(vote), commit };
-        let mark = self.mark()?;
-        let maybe_lost = self.u64()?;
+        let mark = has(3).then_some(self.mark()?);
+        let maybe_lost = has(4).then_some(self.u64()?);
         let mut extra = [self.u64()?, self.u64()?, self.u64()?, self.u64()?];
         let loss = DataLoss::decode((extra[3] >> STATE_LOSS_SHIFT) as u8);
         extra[3] &= (1 << STATE_LOSS_SHIFT) - 1;
@@ -552,29 +559,9 @@ impl<'a, const IS_COMPACT: bool> FieldReader<'a, IS_COMPACT> {
             at = slot.body.end;
             slots.push(slot);
         }
-        let mark = has(3).then_some(mark);
-        let maybe_lost = has(4).then_some(maybe_lost);
-        let state = LogState {
-            first,
-            next,
-            prev,
-            last,
-            hard_state,
-            mark,
-            maybe_lost,
-            loss,
-            ..LogState::default()
-        };
+        let no_slots = LogState::default();
+        let state =
+            LogState { first, next, prev, last, hard_state, mark, maybe_lost, loss, ..no_slots };
         Some(StateSection { state, slots, extra })
     }
-}
-
-/// Returns the id of the entry before `first`, if `present`. The outer `None` means invalid input:
-/// an id is present although `first` is 0.
-#[expect(clippy::option_option, reason = "distinguishes an absent id from invalid input")]
-fn id_before(first: Index, present: bool, term: Term, tag: u64) -> Option<Option<EntryId>> {
-    if !present {
-        return Some(None);
-    }
-    Some(Some(EntryId { index: first.checked_sub(1)?, term, tag }))
 }

@@ -13,7 +13,7 @@ use super::{
     pad8, padded_end,
     places::Places,
     section_field,
-    section_writer::{SectionWriter, WITHIN_LIMIT, mark_words, pair, slot_words},
+    section_writer::{SectionWriter, mark_words, narrow, pair, slot_words},
     vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload, spare_capacity},
 };
 use crate::{
@@ -196,15 +196,14 @@ pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
     if padding == 0 {
         return;
     }
-    let u32_of = |len: usize| u32::try_from(len).expect("the padding is shorter than a block");
     let mut filler = vec![0; padding];
     LE::write_u16(&mut filler[section_field::KIND], kind::FILLER);
-    LE::write_u32(&mut filler[section_field::LEN], u32_of(padding - SECTION_HEADER_LEN));
+    LE::write_u32(&mut filler[section_field::LEN], narrow(padding - SECTION_HEADER_LEN));
     // The Filler goes after the other sections and before the bodies.
     let sections = LE::read_u32(&marker[header_field::SECTIONS_LEN]);
     let insert_at = BATCH_HEADER_LEN + sections as usize;
     marker.splice(insert_at..insert_at, filler);
-    LE::write_u32(&mut marker[header_field::SECTIONS_LEN], sections + u32_of(padding));
+    LE::write_u32(&mut marker[header_field::SECTIONS_LEN], sections + narrow(padding));
     debug_assert!(
         (at + marker.len() as u64).is_multiple_of(block),
         "a marker of {} bytes at {at} does not end a block of {block} bytes",
@@ -327,14 +326,8 @@ impl Encoder {
         add_bodies(&mut out);
         let sections = end - BATCH_HEADER_LEN;
         let body = out.len() - end;
-        LE::write_u32(
-            &mut out.prefix_mut()[header_field::SECTIONS_LEN],
-            u32::try_from(sections).expect(WITHIN_LIMIT),
-        );
-        LE::write_u32(
-            &mut out.prefix_mut()[header_field::BODY_LEN],
-            u32::try_from(body).expect(WITHIN_LIMIT),
-        );
+        LE::write_u32(&mut out.prefix_mut()[header_field::SECTIONS_LEN], narrow(sections));
+        LE::write_u32(&mut out.prefix_mut()[header_field::BODY_LEN], narrow(body));
         out.fill_to(pad8(out.len()));
         out
     }
@@ -359,8 +352,7 @@ impl Encoder {
     #[inline]
     pub(super) fn section(&mut self, kind: u16, len: usize) {
         // The flags are 0, and the link is set later.
-        let len = u32::try_from(len).expect(WITHIN_LIMIT);
-        self.u64s([pair(kind.into(), len), self.group.into()]);
+        self.u64s([pair(kind.into(), narrow(len)), self.group.into()]);
     }
 
     /// Writes a marker's sections for one log: the hard state and all promise slots.
@@ -389,7 +381,7 @@ impl Encoder {
         let [key, last_write_seq, segment, cause] = extra;
         let loss = u64::from(DataLoss::encode(state.loss)) << STATE_LOSS_SHIFT;
         self.u64s([key, last_write_seq, segment, cause | loss]);
-        self.u32(u32::try_from(state.slots.len()).expect(WITHIN_LIMIT));
+        self.u32(narrow(state.slots.len()));
         self.u32(0);
         for (&key, slot) in state.slots.iter() {
             self.u64s(slot_words(key, slot.class, &slot.value));

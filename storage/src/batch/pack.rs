@@ -14,6 +14,7 @@ use super::{
     crc, header_field, kind,
     packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN, SourceBlock},
     pad8, section_field,
+    section_writer::narrow,
     vectored::{EncodedBatch, is_large_payload, spare_capacity},
 };
 use crate::envelope::{
@@ -211,10 +212,6 @@ fn set_lengths(batch: &mut [u8], sections_len: usize, body_len: usize) {
     LE::write_u32(&mut header[header_field::BODY_LEN], narrow(body_len));
     LE::write_u16(&mut section[section_field::KIND], kind::PACKED);
     LE::write_u32(&mut section[section_field::LEN], narrow(sections_len - SECTION_HEADER_LEN));
-}
-
-fn narrow(len: usize) -> u32 {
-    u32::try_from(len).expect("the length of a batch is limited to less than 4 GiB")
 }
 
 #[cfg(test)]

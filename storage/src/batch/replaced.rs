@@ -14,15 +14,9 @@
 
 use crate::{batch::EntryRun, entry::Index};
 
-/// Lowers the `end` of a run's live entries, given a later run that starts at `later_first`.
-#[inline]
-fn cut(end: Index, later_first: Index) -> Index {
-    end.min(later_first)
-}
-
 /// Returns whether `later` replaces the entry `index` of an earlier run.
 pub(super) fn is_replaced_by(index: Index, later: &EntryRun<'_>) -> bool {
-    cut(Index::MAX, later.first.index) <= index
+    later.first.index <= index
 }
 
 /// Takes the first index and the end of each run, and lowers the ends to exclude replaced entries.
@@ -31,8 +25,8 @@ pub(super) fn is_replaced_by(index: Index, later: &EntryRun<'_>) -> bool {
 pub(crate) fn exclude_replaced<'a>(runs: impl DoubleEndedIterator<Item = (Index, &'a mut Index)>) {
     let mut replaced_from = Index::MAX;
     for (first, end) in runs.rev() {
-        *end = cut(*end, replaced_from);
-        replaced_from = cut(replaced_from, first);
+        *end = replaced_from.min(*end);
+        replaced_from = replaced_from.min(first);
     }
 }
 
@@ -55,7 +49,7 @@ impl<T> RunSearch<T> {
             self.found = Some(describe());
             self.end = run.last() + 1;
         } else {
-            self.end = cut(self.end, run.first.index);
+            self.end = self.end.min(run.first.index);
         }
     }
 

@@ -13,9 +13,6 @@ use crate::{
     hard_state::HardState,
 };
 
-/// The reason that a length within a batch fits in 32 bits.
-pub(super) const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
-
 /// Returns the word that holds two fields of 32 bits.
 pub(super) const fn pair(first: u32, second: u32) -> u64 {
     first as u64 | (second as u64) << 32
@@ -28,7 +25,7 @@ pub(super) fn slot_words(key: u64, class: Class, value: &[u8]) -> [u64; 3] {
 
 #[inline(always)]
 pub(super) fn narrow(len: usize) -> u32 {
-    u32::try_from(len).expect(WITHIN_LIMIT)
+    u32::try_from(len).expect("the length of a batch is limited to less than 4 GiB")
 }
 
 /// Splits entries into runs with the same term and tag.

@@ -306,26 +306,17 @@ impl<'a> GroupSections<'a> {
     #[inline]
     pub(crate) fn skip_other_groups(&mut self, group: GroupNumber) {
         if self.packed.is_some() {
-            return self.skip_packed(group);
-        }
-        while self.format == Format::Groups
-            && let Some((header, rest)) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()
-            && LE::read_u32(&header[section_field::GROUP]) != group
-            && let Some((content, rest)) =
-                rest.split_at_checked(LE::read_u32(&header[section_field::LEN]) as usize)
-            && let Some(body_len) =
-                peek_body_len::<false>(LE::read_u16(&header[section_field::KIND]), content)
-        {
-            self.sections = rest;
-            self.body = self.body.saturating_add(body_len);
+            self.skip_sections::<true>(group);
+        } else if self.format == Format::Groups {
+            self.skip_sections::<false>(group);
         }
     }
 
     #[inline(never)]
-    fn skip_packed(&mut self, group: GroupNumber) {
+    fn skip_sections<const IS_COMPACT: bool>(&mut self, group: GroupNumber) {
         while let Some((kind, owner, content, rest)) = self.peek()
             && owner.number != group
-            && let Some(body_len) = peek_body_len::<true>(kind, content)
+            && let Some(body_len) = peek_body_len::<IS_COMPACT>(kind, content)
         {
             self.advance(owner, rest);
             self.body = self.body.saturating_add(body_len);
@@ -410,14 +401,8 @@ impl<'a> GroupSections<'a> {
     }
 
     fn step(&mut self) -> Option<GroupSection<'a>> {
-        let (header, rest) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()?;
-        let kind = LE::read_u16(&header[section_field::KIND]);
-        let flags = LE::read_u16(&header[section_field::FLAGS]);
-        let (content, rest) =
-            rest.split_at_checked(LE::read_u32(&header[section_field::LEN]) as usize)?;
-        let number = LE::read_u32(&header[section_field::GROUP]);
-        let link = LE::read_u32(&header[section_field::LINK]);
-        if flags != 0 || !self.allows(kind, Owner { number, link }) {
+        let (kind, owner @ Owner { number, link }, content, rest) = self.peek()?;
+        if LE::read_u16(&self.sections[section_field::FLAGS]) != 0 || !self.allows(kind, owner) {
             return None;
         }
         let body = parse::<false>(kind, content, self.body)?;

@@ -347,14 +347,8 @@ impl EntryIndex {
         let refills = self.refills.in_segment(self.active.id());
         let refills = refills.map(|refill| (refill.index, refill.offset)).collect();
         let rewritten = self.rewritten.in_segment(self.active.id()).copied().collect();
-        SegmentIndex {
-            rows,
-            runs,
-            next,
-            lowest_truncation: self.lowest_truncation,
-            refills,
-            rewritten,
-        }
+        let lowest_truncation = self.lowest_truncation;
+        SegmentIndex { rows, runs, next, lowest_truncation, refills, rewritten }
     }
 
     /// Whether `segment` is the active one.

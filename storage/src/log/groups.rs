@@ -12,7 +12,7 @@ use std::{
     any::Any,
     io::ErrorKind,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use self::{table::GroupTable, writer::GroupWriter};
@@ -26,7 +26,7 @@ use crate::{
     entry::Index,
     envelope::Mode,
     error::{Damage, Error, GroupError, InvalidBatch, Result},
-    fs::{Dir, Fs, disk::DiskFs},
+    fs::{Dir, Fs, disk::DiskFs, lock_unpoisoned},
     group::{GroupEntry, Version},
     hard_state::data_loss::DataLoss,
     layout::SegmentId,
@@ -170,7 +170,7 @@ impl Groups {
     pub fn add_all(&self, keys: impl IntoIterator<Item = u64>) -> Result<Vec<Log>> {
         let _changing = self.begin_change()?;
         let keys: Vec<u64> = keys.into_iter().collect();
-        if let Some(seq) = self.write_creation(&keys, |wal, write| Space::Free.write(wal, write))? {
+        if let Some(seq) = self.write_creation(&keys, write_usual)? {
             self.wait(seq)?;
         }
         keys.into_iter().map(|key| self.get(key)).collect()
@@ -184,7 +184,7 @@ impl Groups {
     /// # Errors
     /// As [`Groups::add_all`].
     pub fn add_unsynced(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
-        self.add_without_sync(keys, |wal, write| Space::Free.write(wal, write))
+        self.add_without_sync(keys, write_usual)
     }
 
     /// Like [`Groups::add_unsynced`], but saves a page, because creations share a marker. After a
@@ -203,14 +203,10 @@ impl Groups {
     /// # Errors
     /// As [`Groups::add_all`].
     pub fn add_to_reclaim(&self, keys: impl IntoIterator<Item = u64>) -> Result<()> {
-        self.add_without_sync(keys, |wal, write| Space::FreeOrBorrowed.write(wal, write))
+        self.add_without_sync(keys, Wal::write_to_reclaim)
     }
 
-    fn add_without_sync(
-        &self,
-        keys: impl IntoIterator<Item = u64>,
-        write: CreationWrite,
-    ) -> Result<()> {
+    fn add_without_sync(&self, keys: impl IntoIterator<Item = u64>, write: WriteFn) -> Result<()> {
         let _changing = self.begin_change()?;
         // DURABILITY: no sync. The one that makes a write to these groups durable also covers this
         // earlier batch.
@@ -219,7 +215,7 @@ impl Groups {
 
     /// Writes the batch that creates groups, if there are any, and returns its sequence number. The
     /// caller holds `changing`.
-    fn write_creation(&self, keys: &[u64], write: CreationWrite) -> Result<Option<u64>> {
+    fn write_creation(&self, keys: &[u64], write: WriteFn) -> Result<Option<u64>> {
         let mut sorted = keys.to_vec();
         sorted.sort_unstable();
         let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
@@ -359,7 +355,7 @@ impl Groups {
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
-        self.write_in(parts, Space::Free)
+        self.write_in(parts, write_usual)
     }
 
     /// Like [`Self::write`], for a batch that trims but also has to append, such as the record of
@@ -377,7 +373,7 @@ impl Groups {
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
-        self.write_in(parts, Space::FreeOrBorrowed)
+        self.write_in(parts, Wal::write_to_reclaim)
     }
 
     /// For adapters: like [`Groups::write`], but leaves a pass on a full disk to the worker.
@@ -389,13 +385,13 @@ impl Groups {
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
-        self.write_in(parts, Space::FreeNow)
+        self.write_in(parts, |wal, write| wal.write_groups(write, Wait::UnlessFull))
     }
 
     fn write_in<'a>(
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
-        space: Space,
+        write: WriteFn,
     ) -> Result<Ticket> {
         self.engine.wal().check_process()?;
         let changes: OneOrMany<_> = parts.into_iter().collect();
@@ -409,7 +405,7 @@ impl Groups {
             log.reader.published.prefetch_version();
         }
         let parts = changes.iter().map(|(log, batch)| (&log.reader.published, &*batch.ops));
-        write_parts(self.engine.wal(), parts, space)
+        write_parts(self.engine.wal(), parts, write)
     }
 
     /// Durably clears [`Log::data_loss`] and [`Log::maybe_lost`] in all groups, normally with one
@@ -509,7 +505,7 @@ impl Groups {
 
     fn begin_change(&self) -> Result<MutexGuard<'_, ()>> {
         self.engine.wal().check_process()?;
-        Ok(self.changing.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(lock_unpoisoned(&self.changing))
     }
 
     /// Makes the batch `seq` durable.
@@ -530,7 +526,7 @@ impl Groups {
 fn write_parts<'a>(
     wal: &Wal,
     changes: impl ExactSizeIterator<Item = (&'a Arc<PublishedLog>, &'a [Op<'a>])>,
-    space: Space,
+    write: WriteFn,
 ) -> Result<Ticket> {
     let mut logs = OneOrMany::with_capacity(changes.len());
     let mut parts = OneOrMany::with_capacity(changes.len());
@@ -542,33 +538,16 @@ fn write_parts<'a>(
     if logs.is_empty() {
         return Ok(Ticket::new(wal, wal.writer().stream.offsets().seq()));
     }
-    let seq = space.write(wal, BatchWrite { logs: &logs, parts: &parts })?;
+    let seq = write(wal, BatchWrite { logs: &logs, parts: &parts })?;
     Ok(Ticket::new(wal, seq))
 }
 
-/// Writes a batch that creates groups, and returns its sequence number.
-type CreationWrite = fn(&Wal, BatchWrite<'_>) -> Result<u64>;
+/// Writes a batch, and returns its sequence number. The functions differ in the space that they use.
+type WriteFn = fn(&Wal, BatchWrite<'_>) -> Result<u64>;
 
-/// The disk space that a write may use.
-#[derive(Clone, Copy)]
-enum Space {
-    /// Free space, and the part of the ballast that its contents entitle it to.
-    Free,
-    /// Only space that is free without a pass.
-    FreeNow,
-    /// Also a part of the rewrite pool.
-    FreeOrBorrowed,
-}
-
-impl Space {
-    #[inline(always)]
-    fn write(self, wal: &Wal, write: BatchWrite<'_>) -> Result<u64> {
-        match self {
-            Self::Free => wal.write_groups(write, Wait::Yes),
-            Self::FreeNow => wal.write_groups(write, Wait::UnlessFull),
-            Self::FreeOrBorrowed => wal.write_to_reclaim(write),
-        }
-    }
+/// Uses free space, and the part of the ballast that the batch's contents entitle it to.
+fn write_usual(wal: &Wal, write: BatchWrite<'_>) -> Result<u64> {
+    wal.write_groups(write, Wait::Yes)
 }
 
 mod test_hooks;

@@ -104,16 +104,6 @@ pub(crate) struct NewBatch<'a> {
     pub(crate) is_wide: bool,
 }
 
-/// What a header introduces.
-#[derive(Clone, Copy)]
-enum Stamp {
-    /// It may reference its payloads, so the caller computes its digest.
-    Batch {
-        digest: u64,
-    },
-    Marker,
-}
-
 impl Stream {
     /// Creates a stream positioned at `offsets` in the last segment of the non-empty `chain`.
     pub(crate) fn new(options: &Options, chain: Vec<Arc<Segment>>, offsets: WriteOffsets) -> Self {
@@ -219,7 +209,7 @@ impl Stream {
         let offset = self.offsets.end();
         let seq = self.offsets.seq() + 1;
         let digest = bytes.with_slices(&[], |slices| self.active().header.digest(slices));
-        self.stamp(bytes.prefix_mut(), offset, seq, Stamp::Batch { digest });
+        complete_header(bytes.prefix_mut(), self.header_params(offset, seq, digest));
         let len = bytes.len();
         let limit = self.active().header.batch_max;
         debug_assert!(len as u64 <= limit, "a batch of {len} bytes exceeds the limit of {limit}");
@@ -229,7 +219,7 @@ impl Stream {
             let at = marker_offset(end);
             // Pad, so that no later write touches the block that holds the hard state.
             pad_to_block(&mut marker, at, self.offsets.block());
-            self.stamp(&mut marker, at, seq, Stamp::Marker);
+            self.stamp_marker(&mut marker, at, seq);
             if needs_tag && tag_offset(end).is_some() {
                 bytes.fill_to(len + BATCH_HEADER_LEN);
                 bytes.extend(&[MARKER_TAG]);
@@ -257,17 +247,16 @@ impl Stream {
         Ok(offset..end)
     }
 
-    /// Completes the header at the start of `bytes` for `offset` in the active segment.
+    /// What completes the header of a batch at `offset` in the active segment.
     #[inline(always)]
-    fn stamp(&self, bytes: &mut [u8], offset: u64, seq: u64, stamp: Stamp) {
-        let header = &self.active().header;
-        let (marker, digest) = match stamp {
-            Stamp::Batch { digest } => (false, digest),
-            Stamp::Marker => (true, header.digest(&[bytes])),
-        };
-        let salt = header.salt;
-        let durable = self.offsets.durable();
-        complete_header(bytes, HeaderParams { salt, offset, seq, durable, marker, digest });
+    fn header_params(&self, offset: u64, seq: u64, digest: u64) -> HeaderParams {
+        let (salt, durable) = (self.active().header.salt, self.offsets.durable());
+        HeaderParams { salt, offset, seq, durable, marker: false, digest }
+    }
+
+    fn stamp_marker(&self, marker: &mut [u8], offset: u64, seq: u64) {
+        let params = self.header_params(offset, seq, self.active().header.digest(&[marker]));
+        complete_header(marker, HeaderParams { marker: true, ..params });
     }
 
     /// Whether the next batch will probably have a sync to itself.
@@ -311,7 +300,7 @@ impl Stream {
         }
         let offset = marker_offset(self.offsets.end());
         let seq = self.offsets.seq();
-        self.stamp(&mut marker, offset, seq, Stamp::Marker);
+        self.stamp_marker(&mut marker, offset, seq);
         let end = offset + marker.len() as u64;
         let need = self.written_to(end) + SPARE_LEN;
         let size = self.segment_len();

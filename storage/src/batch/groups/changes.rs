@@ -153,10 +153,7 @@ pub(crate) fn decode_changes(
 
 /// Returns whether each group occurs once, which means that its sections are contiguous.
 fn are_distinct(groups: &[GroupChange]) -> bool {
-    if groups.len() < 2 {
-        return true;
-    }
-    let mut numbers: Vec<GroupNumber> = groups.iter().map(|group| group.number).collect();
+    let mut numbers: OneOrMany<_> = groups.iter().map(|group| group.number).collect();
     numbers.sort_unstable();
     numbers.is_sorted_by(|a, b| a < b)
 }
@@ -180,11 +177,8 @@ impl GroupChange {
             }
             Section::Destroy if self.number > 0 => self.is_destroyed = true,
             Section::Entries(run) => {
-                self.changes.push(Change::Entries(run.indexed(
-                    header,
-                    Blocks::of(bytes),
-                    self.number,
-                )));
+                let run = run.indexed(header, Blocks::of(bytes), self.number);
+                self.changes.push(Change::Entries(run));
             }
             _ => self.changes.push(body.change(bytes)?.ok_or(DecodeError::Malformed)?),
         }

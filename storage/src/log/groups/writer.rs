@@ -4,7 +4,7 @@
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
-use super::{Space, batch::GroupBatch, table::GroupTable, write_parts};
+use super::{batch::GroupBatch, table::GroupTable, write_parts, write_usual};
 use crate::{
     batch::Op,
     error::Result,
@@ -130,7 +130,7 @@ impl GroupWriter {
             locked.push((log.lock_owner()?, without_empty_truncations(&batch.ops, log)));
         }
         let changes = logs.iter().zip(&locked).map(|(log, (_, ops))| (log, &**ops));
-        write_parts(table.engine.wal(), changes, Space::Free)
+        write_parts(table.engine.wal(), changes, write_usual)
     }
 
     /// Returns a reader of the group `key`, even if its [`Log`](crate::Log) is held elsewhere. Only
