@@ -15,20 +15,19 @@ use super::{
     packed::{Payloads, SourceBlock},
     pad8,
     sections::{GroupSection, GroupSections},
-    slot_value::SlotValue,
 };
 use crate::envelope::BlockCompressor;
 
-/// A body of the new batch.
-enum Body {
-    Payload(Bytes),
-    Corrupt(Bytes),
-    SlotValue {
-        value: SlotValue,
-        is_corrupt: bool,
-    },
-    /// The next payload is from another block.
-    BlockStart(SourceBlock),
+/// The bodies of the new batch. For the undocumented fields, see [`Unpacked`].
+#[derive(Default)]
+struct Bodies {
+    /// The payloads and the slot values, in the order of their sections.
+    all: Vec<Bytes>,
+    /// The slot values, each with whether it is corrupt.
+    values: Vec<(Bytes, bool)>,
+    payloads: Vec<Bytes>,
+    block_starts: Vec<(usize, SourceBlock)>,
+    corrupt: Vec<usize>,
 }
 
 /// Builds a batch from the wanted sections of `bytes`, which is a complete batch with valid
@@ -44,20 +43,25 @@ pub(crate) fn filter_sections(
 ) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
     let header = BatchHeader::peek_any(bytes)?;
     let mut batch = vec![0; BATCH_HEADER_LEN];
-    let mut bodies = Vec::new();
+    let mut bodies = Bodies::default();
     let mut groups: Vec<GroupNumber> = Vec::new();
     let mut payloads = Payloads::of(bytes);
     let mut block = None;
-    let mut add_payload = |bodies: &mut Vec<Body>, (range, stored_crc): (Range<usize>, u32)| {
+    let mut add_payload = |bodies: &mut Bodies, (range, stored_crc): (Range<usize>, u32)| {
+        let at = bodies.payloads.len();
         if let Some(own) = payloads.block_of(&range)
             && block.replace(own.stored.start) != Some(own.stored.start)
         {
-            bodies.push(Body::BlockStart(payloads.as_source(&own)));
+            bodies.block_starts.push((at, payloads.as_source(&own)));
         }
         let found = payloads.get(range.clone()).map(Bytes::copy_from_slice);
         let payload = found.unwrap_or_else(|| vec![UNKNOWN_BYTE; range.len()].into());
-        let is_corrupt = compressor.is_some() && crc::hash(&payload) != stored_crc;
-        bodies.push(if is_corrupt { Body::Corrupt(payload) } else { Body::Payload(payload) });
+        if compressor.is_some() && crc::hash(&payload) != stored_crc {
+            bodies.block_starts.extend([at, at + 1].map(|at| (at, SourceBlock::UNKNOWN)));
+            bodies.corrupt.push(at);
+        }
+        bodies.all.push(payload.clone());
+        bodies.payloads.push(payload);
     };
     let mut all = GroupSections::of(&header, bytes);
     loop {
@@ -74,8 +78,9 @@ pub(crate) fn filter_sections(
             }
             Section::Refill { body, crc, .. } => add_payload(&mut bodies, (body.clone(), *crc)),
             Section::Meta(slot) => {
-                let value = slot.value(bytes).ok()?.value;
-                bodies.push(Body::SlotValue { value, is_corrupt: !slot.is_valid(bytes) });
+                let value = slot.value(bytes).ok()?.value.to_bytes();
+                bodies.all.push(value.clone());
+                bodies.values.push((value, !slot.is_valid(bytes)));
             }
             _ => {}
         }
@@ -91,48 +96,31 @@ pub(crate) fn filter_sections(
     }
     let packed =
         compressor.and_then(|it| pack(&batch[BATCH_HEADER_LEN..], &bodies, all.is_packed(), it));
-    Some((packed.unwrap_or_else(|| with_bodies(batch, &bodies)), groups))
+    Some((packed.unwrap_or_else(|| with_bodies(batch, &bodies.all)), groups))
 }
 
 fn pack(
     sections: &[u8],
-    bodies: &[Body],
+    bodies: &Bodies,
     was_packed: bool,
     compressor: &BlockCompressor,
 ) -> Option<Vec<u8>> {
-    let mut unpacked = Unpacked { sections_len: sections.len(), was_packed, ..Unpacked::default() };
-    let mut values = Vec::new();
-    for body in bodies {
-        match body {
-            Body::Payload(payload) => unpacked.payloads.push(payload),
-            Body::Corrupt(payload) => {
-                let at = unpacked.payloads.len();
-                unpacked.block_starts.extend([at, at + 1].map(|at| (at, &SourceBlock::UNKNOWN)));
-                unpacked.corrupt.push(at);
-                unpacked.payloads.push(payload);
-            }
-            Body::SlotValue { value, is_corrupt } => {
-                unpacked.values_len += value.len();
-                values.push((&value[..], *is_corrupt));
-            }
-            Body::BlockStart(source) => {
-                unpacked.block_starts.push((unpacked.payloads.len(), source))
-            }
-        }
-    }
-    Some(unpacked.pack(compressor, |out| out.copy(sections, values.into_iter()))?.into_vec())
+    let unpacked = Unpacked {
+        sections_len: sections.len(),
+        values_len: bodies.values.iter().map(|(value, _)| value.len()).sum(),
+        payloads: bodies.payloads.iter().collect(),
+        block_starts: bodies.block_starts.iter().map(|(at, source)| (*at, source)).collect(),
+        corrupt: bodies.corrupt.clone(),
+        was_packed,
+    };
+    let values = bodies.values.iter().map(|(value, is_corrupt)| (&value[..], *is_corrupt));
+    Some(unpacked.pack(compressor, |out| out.copy(sections, values))?.into_vec())
 }
 
 /// Completes an ordinary batch that ends with its sections.
-fn with_bodies(mut batch: Vec<u8>, bodies: &[Body]) -> Vec<u8> {
+fn with_bodies(mut batch: Vec<u8>, bodies: &[Bytes]) -> Vec<u8> {
     let metadata_len = batch.len();
-    for body in bodies {
-        batch.extend_from_slice(match body {
-            Body::Payload(payload) | Body::Corrupt(payload) => payload,
-            Body::SlotValue { value, .. } => value,
-            Body::BlockStart(_) => continue,
-        });
-    }
+    bodies.iter().for_each(|body| batch.extend_from_slice(body));
     let narrow = |len: usize| u32::try_from(len).expect("a reader limits the length of a batch");
     let body_len = batch.len() - metadata_len;
     LE::write_u32(&mut batch[header_field::SECTIONS_LEN], narrow(metadata_len - BATCH_HEADER_LEN));

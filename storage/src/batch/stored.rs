@@ -115,10 +115,7 @@ pub(crate) struct Lost {
 impl Lost {
     /// Returns the CRC of the stored bytes, which is recorded only in a plain directory.
     pub(crate) fn crc(self) -> Option<u32> {
-        if self.mode != Mode::Plain {
-            return None;
-        }
-        let PlainChecksum([a, b, c, d, ..]) = self.checksum?;
+        let PlainChecksum([a, b, c, d, ..]) = self.checksum.filter(|_| self.mode == Mode::Plain)?;
         Some(u32::from_le_bytes([a, b, c, d]))
     }
 }
