@@ -1,6 +1,6 @@
 //! Atomic file copies for backup and repair: write under a temporary name, sync, then rename. An
 //! existing file is replaced; to avoid that, check [`FileLocation::exists`] and
-//! [`have_same_contents`] first.
+//! [`FileLocation::has_same_contents`] first.
 //!
 //! INVARIANT: a file gets its final name only after its contents are durable, so the name never
 //! refers to a partial copy. The name itself is durable once the caller syncs the directory.
@@ -74,144 +74,142 @@ impl<'a> FileLocation<'a> {
     pub(super) fn read_prefix(self, file: &dyn File) -> Result<Vec<u8>> {
         read_front(file).map_err(|e| self.error("read", e))
     }
-}
 
-/// Copies a file, skipping all-zero chunks so that the copy stays sparse. If `end` is given, only
-/// the bytes before it are copied, followed by zeros that leave a page for the next marker. A
-/// segment without room for one looks truncated. The caller must sync the directory.
-///
-/// # Errors
-/// `Full`; `Io`, which is [`FileLocation::changed`] if the file ends before `end`.
-pub(crate) fn copy(
-    from: FileLocation<'_>,
-    to: FileLocation<'_>,
-    end: Option<u64>,
-) -> Result<CopiedFile> {
-    let (file, len) = from.open()?;
-    let mut crc = crc32fast::Hasher::new();
-    let mut offset = 0;
-    let mut chunk = buffer_for(len);
-    write_atomically(to, &mut |out| {
-        let mut put = |bytes: &[u8], last: bool| -> Result<u64> {
-            crc.update(bytes);
-            // Write the last chunk even if it is all zeros, to set the file length.
-            if last || !is_zero(bytes) {
-                write_full(out, bytes, offset).map_err(|e| to.error("copy to", e))?;
+    /// Deletes the file if it exists. The caller decides whether to sync the directory.
+    pub(crate) fn unlink_if_present(self) -> io::Result<()> {
+        match self.fs.unlink(self.dir, self.name) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+            other => other,
+        }
+    }
+
+    /// Copies the file, skipping all-zero chunks so that the copy stays sparse. If `end` is given,
+    /// only the bytes before it are copied, followed by zeros that leave a page for the next
+    /// marker. A segment without room for one looks truncated. The caller must sync the directory.
+    ///
+    /// # Errors
+    /// `Full`; `Io`, which is [`Self::changed`] if the file ends before `end`.
+    pub(crate) fn copy_to(self, to: Self, end: Option<u64>) -> Result<CopiedFile> {
+        let (file, len) = self.open()?;
+        let mut crc = crc32fast::Hasher::new();
+        let mut offset = 0;
+        let mut chunk = buffer_for(len);
+        to.write_atomically(|out| {
+            let mut put = |bytes: &[u8], at: u64, last: bool| -> Result<u64> {
+                crc.update(bytes);
+                // Write the last chunk even if it is all zeros, to set the file length.
+                if last || !is_zero(bytes) {
+                    write_full(out, bytes, at).map_err(|e| to.error("copy to", e))?;
+                }
+                Ok(at + bytes.len() as u64)
+            };
+            loop {
+                let left = end.map_or(u64::MAX, |end| end.saturating_sub(offset));
+                let want = usize::try_from(left).unwrap_or(usize::MAX).min(chunk.len());
+                let got = self.read(&*file, &mut chunk[..want], offset)?;
+                offset = put(&chunk[..got], offset, got < want || offset + got as u64 >= len)?;
+                if got < want || want == 0 {
+                    break;
+                }
             }
-            offset += bytes.len() as u64;
-            Ok(offset)
-        };
-        let mut at = 0;
+            if let Some(end) = end {
+                if offset < end {
+                    return Err(self.changed("it was shortened"));
+                }
+                let zeros = usize::try_from(marker_offset(offset) + PAGE - offset).unwrap_or(0);
+                offset = put(&vec![0; zeros], offset, true)?;
+            }
+            Ok(())
+        })?;
+        Ok(CopiedFile::new(to.dir, to.name, offset, crc.finalize()))
+    }
+
+    /// Like [`Self::copy_to`], but copies into the same place in `fs`, and reads the copy back.
+    pub(super) fn copy_checked(self, fs: &'a dyn Fs, end: Option<u64>) -> Result<CopiedFile> {
+        let to = Self { fs, ..self };
+        let copied = self.copy_to(to, end)?;
+        if to.checksum()? != copied {
+            let why = "the file differs from what was just written to it; check the target disk";
+            return Err(to.error("read back", io::Error::other(why)));
+        }
+        Ok(copied)
+    }
+
+    /// Reads the whole file, from the device if possible, and returns its length and checksum.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub(super) fn checksum(self) -> Result<CopiedFile> {
+        let (file, len) = self.open()?;
+        // If this fails, so does the same call in the final verification, which reports it.
+        file.bypass_cache();
+        let mut crc = crc32fast::Hasher::new();
+        let mut chunk = buffer_for(len);
+        let mut offset = 0;
         loop {
-            let left = end.map_or(u64::MAX, |end| end.saturating_sub(at));
-            let want = usize::try_from(left).unwrap_or(usize::MAX).min(chunk.len());
-            let got = from.read(&*file, &mut chunk[..want], at)?;
-            at = put(&chunk[..got], got < want || at + got as u64 >= len)?;
-            if got < want || want == 0 {
-                break;
+            let got = self.read(&*file, &mut chunk, offset)?;
+            crc.update(&chunk[..got]);
+            offset += got as u64;
+            if got < chunk.len() {
+                return Ok(CopiedFile::new(self.dir, self.name, offset, crc.finalize()));
             }
         }
-        if let Some(end) = end {
-            if at < end {
-                return Err(from.changed("it was shortened"));
-            }
-            let zeros = usize::try_from(marker_offset(at) + PAGE - at).unwrap_or(0);
-            put(&vec![0; zeros], true)?;
-        }
-        Ok(())
-    })?;
-    Ok(CopiedFile::new(to.dir, to.name, offset, crc.finalize()))
-}
+    }
 
-/// Reads a whole file, from the device if possible, and returns its length and checksum.
-///
-/// # Errors
-/// `Io`.
-pub(crate) fn checksum(at: FileLocation<'_>) -> Result<CopiedFile> {
-    let (file, len) = at.open()?;
-    // If this fails, so does the same call in the final verification, which reports it.
-    file.bypass_cache();
-    let mut crc = crc32fast::Hasher::new();
-    let mut chunk = buffer_for(len);
-    let mut offset = 0;
-    loop {
-        let got = at.read(&*file, &mut chunk, offset)?;
-        crc.update(&chunk[..got]);
-        offset += got as u64;
-        if got < chunk.len() {
-            return Ok(CopiedFile::new(at.dir, at.name, offset, crc.finalize()));
+    /// Writes the file through `fill`, syncs it and renames it into place. On failure, the
+    /// temporary file is removed. The caller must sync the directory.
+    ///
+    /// # Errors
+    /// `Io`, `Full`, and any error from `fill`.
+    pub(crate) fn write_atomically(self, fill: impl FnOnce(&dyn File) -> Result<()>) -> Result<()> {
+        let Self { fs, dir, name } = self;
+        let wrap = |e| self.error("write", e);
+        // `snapshots/` and `quarantine/` may be on a different file system than `tmp/`, and a
+        // rename cannot cross file systems.
+        let (in_dir, unfinished) = match dir {
+            Dir::Snapshots => (dir, unfinished_name(name, 0)),
+            Dir::Quarantine => (dir, format!("copy-{name}")),
+            Dir::Root | Dir::Tmp => (Dir::Tmp, format!("copy-{name}")),
+        };
+        debug_assert_ne!((in_dir, &*unfinished), (dir, name), "a partial copy has its final name");
+        // DURABILITY: no directory sync, because nothing depends on the temporary name.
+        FileLocation::new(fs, in_dir, &unfinished).unlink_if_present().map_err(wrap)?;
+        let file = fs.create(in_dir, &unfinished).map_err(wrap)?;
+        let written = fill(&*file).and_then(|()| {
+            // DURABILITY: the contents must be durable before the rename.
+            file.sync().map_err(wrap)?;
+            // A copy is cold data, and a container is charged for its page cache.
+            file.evict();
+            fs.rename((in_dir, &unfinished), (dir, name)).map_err(wrap)
+        });
+        // The first error is reported, and the next attempt removes a leftover.
+        written.inspect_err(|_| drop(fs.unlink(in_dir, &unfinished)))
+    }
+
+    /// Returns whether two files have identical contents.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub(crate) fn has_same_contents(self, other: Self) -> Result<bool> {
+        let (file, len) = self.open()?;
+        let (other_file, other_len) = other.open()?;
+        if len != other_len {
+            return Ok(false);
         }
+        let mut left = vec![0; CHUNK];
+        let mut right = vec![0; CHUNK];
+        for offset in (0..len).step_by(CHUNK) {
+            let got = self.read(&*file, &mut left, offset)?;
+            let there = other.read(&*other_file, &mut right, offset)?;
+            if got == 0 || left[..got] != right[..there] {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 
 /// A read buffer for a file of `len` bytes. A store of many groups has thousands of small files.
 fn buffer_for(len: u64) -> Vec<u8> {
     vec![0; usize::try_from(len.saturating_add(PAGE)).map_or(CHUNK, |len| len.min(CHUNK))]
-}
-
-/// Writes a file through `fill`, syncs it and renames it into place. On failure, the temporary file
-/// is removed. The caller must sync the directory.
-///
-/// # Errors
-/// `Io`, `Full`, and any error from `fill`.
-pub(crate) fn write_atomically(
-    at: FileLocation<'_>,
-    fill: &mut dyn FnMut(&dyn File) -> Result<()>,
-) -> Result<()> {
-    let FileLocation { fs, dir, name } = at;
-    let wrap = |e| at.error("write", e);
-    let (in_dir, unfinished) = unfinished(dir, name);
-    debug_assert_ne!((in_dir, &*unfinished), (dir, name), "a partial copy has its final name");
-    // DURABILITY: no directory sync, because nothing depends on the temporary name.
-    match fs.unlink(in_dir, &unfinished) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(wrap(e)),
-        _ => {}
-    }
-    let file = fs.create(in_dir, &unfinished).map_err(wrap)?;
-    let written = fill(&*file).and_then(|()| {
-        // DURABILITY: the contents must be durable before the rename.
-        file.sync().map_err(wrap)?;
-        // A copy is cold data, and a container is charged for its page cache.
-        file.evict();
-        fs.rename((in_dir, &unfinished), (dir, name)).map_err(wrap)
-    });
-    if written.is_err() {
-        // The first error is reported, and the next attempt removes a leftover.
-        let _ = fs.unlink(in_dir, &unfinished);
-    }
-    written
-}
-
-/// Returns whether two files have identical contents.
-///
-/// # Errors
-/// `Io`.
-pub(crate) fn have_same_contents(a: FileLocation<'_>, b: FileLocation<'_>) -> Result<bool> {
-    let (file, len) = a.open()?;
-    let (other, other_len) = b.open()?;
-    if len != other_len {
-        return Ok(false);
-    }
-    let mut left = vec![0; CHUNK];
-    let mut right = vec![0; CHUNK];
-    let mut offset = 0;
-    while offset < len {
-        let got = a.read(&*file, &mut left, offset)?;
-        let there = b.read(&*other, &mut right, offset)?;
-        if got == 0 || left[..got] != right[..there] {
-            return Ok(false);
-        }
-        offset += got as u64;
-    }
-    Ok(true)
-}
-
-/// Returns the directory and name for the temporary file. `snapshots/` and `quarantine/` may be on
-/// a different file system than `tmp/`, and a rename cannot cross file systems.
-fn unfinished(dir: Dir, name: &str) -> (Dir, String) {
-    match dir {
-        Dir::Snapshots => (dir, unfinished_name(name, 0)),
-        Dir::Quarantine => (dir, format!("copy-{name}")),
-        Dir::Root | Dir::Tmp => (Dir::Tmp, format!("copy-{name}")),
-    }
 }

@@ -36,7 +36,7 @@ use std::{
 use self::{
     copy::FileLocation,
     source::pin,
-    transfer::{BackupAttempt, LinkableFiles, copy_checked},
+    transfer::{BackupAttempt, LinkableFiles},
 };
 use crate::{
     directory::{Inventory, list_files},
@@ -185,13 +185,14 @@ pub fn backup_since(
                 let copy = verify(to, VerifyOptions::new(), &mut |_| {})?;
                 if let Some(why) = completeness::shortfall(&source, &copy) {
                     why
-                } else if !is_usable(&copy) && !has_seen_damage {
-                    has_seen_damage = true;
-                    linkable = None;
-                    explain_damage(&copy, pin_error)
-                } else if let Some(report) = accept(from, source, &copy, has_garbage, shared)? {
+                } else if is_usable(&copy) {
+                    let report = combine(source, copy, has_garbage);
+                    return Ok(Backup { files, shared, report });
+                } else if has_seen_damage && let Some(source) = confirm_damage(from, shared)? {
+                    let report = combine(source, copy, has_garbage);
                     return Ok(Backup { files, shared, report });
                 } else {
+                    has_seen_damage = true;
                     linkable = None;
                     explain_damage(&copy, pin_error)
                 }
@@ -204,31 +205,34 @@ pub fn backup_since(
     Err(Error::io("back up", from.root(), why))
 }
 
-/// Returns the report of the backup, or `None` if `copy` may have damage that its source lacks.
-fn accept(
-    from: &dyn Fs,
-    mut source: VerifyReport,
-    copy: &VerifyReport,
-    has_garbage: bool,
-    linked_count: usize,
-) -> Result<Option<VerifyReport>> {
-    if !is_usable(copy) {
-        let _pin = pin(from);
-        // One thread, like all other reads of the source. The calls then have a fixed order, so a
-        // backup of a simulated disk is repeatable.
-        source = verify(from, VerifyOptions::new().threads(1), &mut |_| {})?;
-        // A file that was linked from the earlier backup can have damage of its own, if the log was
-        // damaged when that backup was made.
-        if is_usable(&source) || linked_count > 0 {
-            return Ok(None);
+/// Verifies the source of a damaged copy. Returns `None` if the copy may have damage that its
+/// source lacks.
+fn confirm_damage(from: &dyn Fs, linked_count: usize) -> Result<Option<VerifyReport>> {
+    let _pin = pin(from);
+    // One thread, like all other reads of the source. The calls then have a fixed order, so a
+    // backup of a simulated disk is repeatable.
+    let source = verify(from, VerifyOptions::new().threads(1), &mut |_| {})?;
+    // A file that was linked from the earlier backup can have damage of its own, if the log was
+    // damaged when that backup was made.
+    Ok((!is_usable(&source) && linked_count == 0).then_some(source))
+}
+
+/// Returns the report of a backup, which has the paths and the lock state of its `source`.
+fn combine(source: VerifyReport, mut copy: VerifyReport, has_garbage: bool) -> VerifyReport {
+    let cached = source.cached || copy.cached;
+    // Only the copy can show whether the source's bad sectors matter.
+    let needs_copy = has_garbage || source.outcome() == Outcome::Unreadable && is_usable(&copy);
+    if !needs_copy {
+        return VerifyReport { cached, ..source };
+    }
+    let VerifyReport { path, lock, is_backup_copy, .. } = source;
+    let findings = copy.findings.iter_mut().map(|finding| &mut finding.file);
+    for file in findings.chain(copy.segments.iter_mut().map(|segment| &mut segment.file)) {
+        if let Ok(name) = file.strip_prefix(&copy.path) {
+            *file = path.join(name);
         }
     }
-    source.cached |= copy.cached;
-    // Only the copy can show whether the source's bad sectors matter.
-    if has_garbage || source.outcome() == Outcome::Unreadable && is_usable(copy) {
-        return Ok(Some(as_source(copy.clone(), &source)));
-    }
-    Ok(Some(source))
+    VerifyReport { path, lock, cached, is_backup_copy, ..copy }
 }
 
 /// Copies the backup in `from` to `to` byte for byte, and verifies the result. Calls `progress`
@@ -248,12 +252,10 @@ pub fn restore(
     prepare_target(from, to)?;
     let from = &Uncached::new(from);
     let mut files = Vec::new();
-    copy_in_order(to, files_in_copy_order(&list_files(from)?), |phase| -> Result<()> {
-        for file in phase {
-            let copied = copy_checked(file.at(from), file.at(to), None)?;
-            progress(&copied);
-            files.push(copied);
-        }
+    copy_in_order(to, files_in_copy_order(&list_files(from)?), |file| {
+        let copied = file.at(from).copy_checked(to, None)?;
+        progress(&copied);
+        files.push(copied);
         Ok(())
     })?;
     Ok(Backup { files, shared: 0, report: verify(to, VerifyOptions::new(), &mut |_| {})? })
@@ -270,36 +272,30 @@ pub(crate) fn mark_as_copy(fs: &dyn Fs) -> Result<()> {
     }
 }
 
+/// Checks that `to` is empty and outside `from`, creates it, and marks it as a copy.
 fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
     if is_below(to.root(), from.root()) {
         let why =
             io::Error::new(io::ErrorKind::InvalidInput, "the target is inside the log directory");
         return Err(Error::io("back up to", to.root(), why));
     }
-    check_target_is_empty(to)?;
+    let mut entries = Vec::new();
+    for dir in Dir::ALL {
+        match to.list(dir) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+            listed => entries.extend(listed.map_err(|e| Error::io("list", to.root(), e))?),
+        }
+    }
+    let is_subdirectory = |name: &str| Dir::ALL.iter().any(|dir| dir.name() == name);
+    if let Some(file) = entries.into_iter().find(|it| !is_subdirectory(&it.name)) {
+        return Err(Error::Exists { path: to.root().to_path_buf(), found: file.name });
+    }
     to.make_dirs().map_err(|e| Error::io("make", to.root(), e))?;
     mark_as_copy(to)
 }
 
 fn is_usable(report: &VerifyReport) -> bool {
     matches!(report.outcome(), Outcome::Clean | Outcome::Heals)
-}
-
-/// Returns the report of a copy, with the paths and the lock state of its `source`.
-fn as_source(mut copy: VerifyReport, source: &VerifyReport) -> VerifyReport {
-    let findings = copy.findings.iter_mut().map(|finding| &mut finding.file);
-    for file in findings.chain(copy.segments.iter_mut().map(|segment| &mut segment.file)) {
-        if let Ok(name) = file.strip_prefix(&copy.path) {
-            *file = source.path.join(name);
-        }
-    }
-    VerifyReport {
-        path: source.path.clone(),
-        lock: source.lock.clone(),
-        cached: source.cached,
-        is_backup_copy: source.is_backup_copy,
-        ..copy
-    }
 }
 
 fn explain_damage(copy: &VerifyReport, pin_error: Option<io::Error>) -> String {
@@ -342,20 +338,6 @@ fn is_below(inner: &Path, outer: &Path) -> bool {
     rest != Path::new("") && rest.components().all(|part| part != Component::ParentDir)
 }
 
-fn check_target_is_empty(to: &dyn Fs) -> Result<()> {
-    let mut names = Vec::new();
-    for dir in Dir::ALL {
-        match to.list(dir) {
-            Ok(found) => names.extend(found.into_iter().map(|found| found.name)),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-            Err(e) => return Err(Error::io("list", to.root(), e)),
-        }
-    }
-    names.retain(|name| Dir::ALL.iter().all(|dir| dir.name() != name));
-    let Some(found) = names.into_iter().next() else { return Ok(()) };
-    Err(Error::Exists { path: to.root().to_path_buf(), found })
-}
-
 /// Returns the files of a log in the order required for a safe copy, in two phases: first the
 /// snapshots and the newest segment, then the older segments (newest first) and the other files.
 /// It reads none of them, so their checksums are 0.
@@ -370,20 +352,20 @@ pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<CopiedFile>; 2] {
     [snapshots.chain(segments.next()).collect(), segments.chain(indexes).chain(marker).collect()]
 }
 
-/// Calls `put` for each phase of [`files_in_copy_order`] and syncs the directories after it. `put`
-/// must give a file its final name only after its contents are durable.
+/// Calls `put` for each file of [`files_in_copy_order`], and syncs the directories after each
+/// phase. `put` must give a file its final name only after its contents are durable.
 ///
 /// # Errors
 /// Any error from `put`; `Io` if a sync fails.
-pub(crate) fn copy_in_order<E: From<Error>>(
+pub(crate) fn copy_in_order(
     to: &dyn Fs,
     [first, rest]: [Vec<CopiedFile>; 2],
-    mut put: impl FnMut(Vec<CopiedFile>) -> Result<(), E>,
-) -> Result<(), E> {
-    put(first)?;
+    mut put: impl FnMut(&CopiedFile) -> Result<()>,
+) -> Result<()> {
+    first.iter().try_for_each(&mut put)?;
     sync_newest_name(to)?;
-    put(rest)?;
-    Ok(sync_all_names(to)?)
+    rest.iter().try_for_each(put)?;
+    sync_all_names(to)
 }
 
 fn sync_newest_name(to: &dyn Fs) -> Result<()> {

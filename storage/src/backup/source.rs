@@ -2,7 +2,7 @@
 
 use std::{any::Any, io, time::Duration};
 
-use super::{CopiedFile, copy, files_in_copy_order};
+use super::{CopiedFile, files_in_copy_order};
 use crate::{directory::list_files, error::Result, fs::Fs};
 
 /// How often, and at which interval, a backup tries to pin while the writer probes for pins.
@@ -16,7 +16,7 @@ const PIN_INTERVAL: Duration = Duration::from_millis(5);
 /// `NotALog`, `Io`.
 pub fn describe_files(from: &dyn Fs, is_quick: bool) -> Result<Vec<CopiedFile>> {
     let files = files_in_copy_order(&list_files(from)?).into_iter().flatten();
-    files.map(|file| if is_quick { Ok(file) } else { copy::checksum(file.at(from)) }).collect()
+    files.map(|file| if is_quick { Ok(file) } else { file.at(from).checksum() }).collect()
 }
 
 /// [Pins](Fs::pin) a log, and retries while the writer probes for pins.

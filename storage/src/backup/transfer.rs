@@ -7,16 +7,11 @@
 //! The writer may delete files that were obsolete before the backup pinned the log. The backup
 //! does not need those and skips them. If a needed file is gone, the attempt fails with `NotFound`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    BaseBackup, CopiedFile,
-    completeness::check_scan,
-    copy::{FileLocation, checksum, copy},
-    sync_all_names, sync_newest_name,
+    BaseBackup, CopiedFile, completeness::check_scan, copy::FileLocation, sync_all_names,
+    sync_newest_name,
 };
 use crate::{
     directory::Inventory,
@@ -97,10 +92,8 @@ impl BackupAttempt<'_> {
             Err(_) if name.group == 0 => &source.summary,
             _ => return Ok(false),
         };
-        if !log.window.is_some_and(|(_, next)| is_past_log(name.index, next, log.mark)) {
-            return Ok(false);
-        }
-        FileLocation::new(self.from, Dir::Quarantine, file).exists()
+        let is_past = log.window.is_some_and(|(_, next)| is_past_log(name.index, next, log.mark));
+        Ok(is_past && FileLocation::new(self.from, Dir::Quarantine, file).exists()?)
     }
 
     /// Copies the snapshots of the groups that exist in the copy of the newest segment.
@@ -155,7 +148,15 @@ impl BackupAttempt<'_> {
         };
         self.file(Dir::Root, &name, omit_tail.then_some(segment.end))?;
         if segment.role == Role::Active {
-            check_garbage(at, &file.lost_ranges(), &assessed, source)?;
+            // The garbage for a bad sector could make synced data in the copy pass for a torn
+            // write, or for one in progress. `source` takes only the `assessed` ones into account.
+            let new = file.lost_ranges().into_iter().find(|range| !assessed.contains(range));
+            let new = new.map(|range| Evidence::Unreadable(range.start));
+            let evidence = source.findings.iter().filter_map(|finding| finding.evidence);
+            if let Some(why) = evidence.chain(new).find(|it| it.unreadable().is_some()) {
+                let why = format!("{why}; repair the log first");
+                return Err(at.error("copy", std::io::Error::other(why)));
+            }
         }
         // Detect whether the writer recycled the file during the copy. Recycling overwrites the
         // headers before any other byte, so comparing them is enough.
@@ -184,61 +185,29 @@ impl BackupAttempt<'_> {
     }
 
     fn copy(&self, from: FileLocation<'_>, end: Option<u64>) -> Result<CopiedFile> {
-        let to = FileLocation { fs: self.to, ..from };
         // The scan has just read the newest segment and the index files through the page cache.
         let is_cold = !self.files.is_empty()
             && !matches!(classify(from.dir, from.name), Classified::Index(_));
         if let Some(fs) = self.device.filter(|_| is_cold) {
-            match copy_checked(FileLocation { fs, ..from }, to, end) {
+            match (FileLocation { fs, ..from }).copy_checked(self.to, end) {
                 Err(Error::Io { op: "read", source, .. }) if is_unreadable(&source) => {}
                 other => return other,
             }
         }
-        copy_checked(from, to, end)
+        from.copy_checked(self.to, end)
     }
-}
-
-/// Fails if the garbage for the `lost` ranges of the newest segment could make synced data in its
-/// copy pass for a torn write, or for one in progress. `source` takes the `assessed` ones into
-/// account.
-fn check_garbage(
-    at: FileLocation<'_>,
-    lost: &[Range<u64>],
-    assessed: &[Range<u64>],
-    source: &VerifyReport,
-) -> Result<()> {
-    let is_new = |range: &&Range<u64>| !assessed.contains(range);
-    let new = lost.iter().find(is_new).map(|range| Evidence::Unreadable(range.start));
-    let mut evidence = source.findings.iter().filter_map(|finding| finding.evidence).chain(new);
-    let Some(why) = evidence.find(|it| it.unreadable().is_some()) else { return Ok(()) };
-    Err(at.error("copy", std::io::Error::other(format!("{why}; repair the log first"))))
 }
 
 /// Returns whether `source` has lost batches of the segment `first` or of a newer one.
 fn is_damaged_from(first: SegmentId, source: &VerifyReport) -> bool {
-    let mut losses = source.findings.iter().filter(|f| f.is_gap() || f.is_lost_file());
-    losses.any(
-        |f| matches!(classify(Dir::Root, &f.file_name()), Classified::Segment(id) if id >= first),
-    )
+    let losses = source.findings.iter().filter(|f| f.is_gap() || f.is_lost_file());
+    let mut files = losses.map(|finding| classify(Dir::Root, &finding.file_name()));
+    files.any(|file| matches!(file, Classified::Segment(id) if id >= first))
 }
 
 fn first_duplicate(files: &[CopiedFile]) -> Option<&CopiedFile> {
     let mut names = BTreeSet::new();
     files.iter().find(|file| !names.insert((file.dir, &file.name)))
-}
-
-/// Copies a file and reads the copy back.
-pub(super) fn copy_checked(
-    from: FileLocation<'_>,
-    to: FileLocation<'_>,
-    end: Option<u64>,
-) -> Result<CopiedFile> {
-    let copied = copy(from, to, end)?;
-    if checksum(to)? != copied {
-        let why = "the file differs from what was just written to it; check the target disk";
-        return Err(to.error("read back", std::io::Error::other(why)));
-    }
-    Ok(copied)
 }
 
 /// The immutable files of an earlier backup: its snapshots and its sealed segments.
@@ -270,7 +239,7 @@ impl<'a> LinkableFiles<'a> {
         if prefix(old)? != prefix(source)? {
             return None;
         }
-        if checksum(old).ok().as_ref() != Some(recorded) {
+        if old.checksum().ok().as_ref() != Some(recorded) {
             let file = old.path().display().to_string();
             tracing::warn!(%file, "earlier backup is corrupt; copying the file again");
             return None;

@@ -7,7 +7,6 @@
 
 use std::{
     any::Any,
-    io::ErrorKind,
     ops::{ControlFlow, RangeInclusive},
     sync::Arc,
 };
@@ -17,8 +16,9 @@ use crate::{
         Wanted,
         sorter::{Scratch, Sorter},
     },
+    backup::copy::FileLocation,
     batch::{Op, state::LogState, stored::StoredEntry},
-    directory::{self, Inventory, list_files},
+    directory::{self, list_files},
     entry::{Entry, Index},
     envelope::{Mode, Stored},
     error::{Error, Result},
@@ -29,11 +29,11 @@ use crate::{
     options::Options,
     repair::{
         Loss, Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
-        backup::{Destination, Linker, backup, quarantine_with_note},
+        backup::{Linker, backup, needs_backup, quarantine_with_note},
         build::SegmentWriter,
         copy::copy_groups,
         opened::open_once,
-        plan::{LogPlan, PlanMode, RepairWork, SegmentSpec, findings_by_file},
+        plan::{LogPlan, RepairWork, SegmentSpec, findings_by_file},
         replica::Source,
         salvage::LogSource,
     },
@@ -67,12 +67,10 @@ pub struct ApplyOptions<'a> {
 
 impl std::fmt::Debug for ApplyOptions<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { digest, accept, backup, .. } = self;
-        let backup = backup.map(Fs::root);
         f.debug_struct("ApplyOptions")
-            .field("digest", digest)
-            .field("accept", accept)
-            .field("backup", &backup)
+            .field("digest", &self.digest)
+            .field("accept", &self.accept)
+            .field("backup", &self.backup.map(Fs::root))
             .finish_non_exhaustive()
     }
 }
@@ -116,7 +114,7 @@ impl RepairRequest<'_> {
         }
         let options = &self.add_keys(&how.options);
         let device: Arc<dyn Fs> = Arc::new(Uncached::new(Arc::clone(fs)));
-        let mut plan = self.plan_with(&*device, options, PlanMode::default())?;
+        let mut plan = self.plan_with(&*device, options)?;
         check_preconditions(&plan, how)?;
         let lock = execute(&device, &self.repair_options, &plan, how)?;
         // The open needs no assessment of the replica, and the verification needs none at all.
@@ -146,17 +144,19 @@ pub(crate) fn execute(
         let given = plan.digest.clone();
         return Err(Refusal::PlanChanged { given, now: "unknown".to_owned() }.into());
     }
-    remove_temporary_files(&**fs, &found);
+    // Free the space of the temporary files, which include those of an interrupted repair.
+    for (dir, name, _) in found.temporary_files() {
+        // DURABILITY: no directory sync. If the file reappears, the next open removes it.
+        if let Err(error) = FileLocation::new(&**fs, dir, name).unlink_if_present() {
+            tracing::warn!(name, %error, "failed to delete a temporary file");
+        }
+    }
     if let Some(to) = how.backup {
         // What is left to do if a run was interrupted after its rename. That run's backup stays.
         let is_remainder =
             work.write.is_none() || (repair_options.is_manual_edit() && plan.to_accept().is_none());
-        match Destination::of(to, &found, work.local.log_id)? {
-            Destination::Resumable => backup(&**fs, to, &found, how.link)?,
-            Destination::EarlierBackup if is_remainder => {}
-            Destination::EarlierBackup | Destination::Taken => {
-                return Err(Refusal::PlaceTaken(to.root().display().to_string()).into());
-            }
+        if needs_backup(to, &found, work.local.log_id, is_remainder)? {
+            backup(&**fs, to, &found, how.link)?;
         }
     }
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
@@ -177,27 +177,12 @@ pub(crate) fn execute(
     Ok(lock)
 }
 
-/// Frees the space of the temporary files, which include those of an interrupted repair. The caller
-/// must hold the directory lock.
-fn remove_temporary_files(fs: &dyn Fs, found: &Inventory) {
-    for (dir, name, _) in found.temporary_files() {
-        // DURABILITY: no directory sync. If the file reappears, the next open removes it.
-        if let Err(error) = fs.unlink(dir, name)
-            && error.kind() != ErrorKind::NotFound
-        {
-            tracing::warn!(name, %error, "failed to delete a temporary file");
-        }
-    }
-}
-
 /// Checks that the digest matches, that repair is possible and that any loss was accepted.
 fn check_preconditions(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusal> {
     if let Some(given) = how.digest.filter(|given| **given != *plan.digest) {
         return Err(Refusal::PlanChanged { given: given.to_owned(), now: plan.digest.clone() });
     }
-    if let Some(why) = &plan.hopeless {
-        return Err(Refusal::Hopeless(why.clone()));
-    }
+    plan.check_possible()?;
     let planned = plan.to_accept();
     let range = || planned.map_or_else(|| "nothing".to_owned(), Loss::range);
     match (planned, &how.accept) {
@@ -213,6 +198,11 @@ fn check_preconditions(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusa
 }
 
 impl Plan {
+    /// Refuses a plan that is [hopeless](Plan::hopeless).
+    pub(crate) fn check_possible(&self) -> Result<(), Refusal> {
+        self.hopeless.clone().map_or(Ok(()), |why| Err(Refusal::Hopeless(why)))
+    }
+
     /// Returns the names of the files to quarantine.
     pub(crate) fn quarantined(&self) -> impl Iterator<Item = &String> {
         let steps = self.steps.iter();
@@ -230,9 +220,7 @@ fn quarantine(fs: &dyn Fs, plan: &Plan) -> Result<()> {
     let by_file = findings_by_file(&plan.findings);
     for name in plan.quarantined() {
         let mut note = format!("{name}: quarantined by repair plan {}\n", plan.digest);
-        for finding in by_file.get(name).into_iter().flatten() {
-            note.push_str(&format!("{finding}\n"));
-        }
+        note.extend(by_file.get(name).into_iter().flatten().map(|finding| format!("{finding}\n")));
         quarantine_with_note(fs, dir_of(name), name, &note)?;
     }
     if plan.quarantined().next().is_none() {
@@ -332,10 +320,9 @@ impl Rebuild<'_> {
         }
         // The scratch file holds entries as their source stores them.
         let has_plaintext = wanted.iter().any(|it| it.source.store.codec.mode() != Mode::Encrypted);
-        if has_plaintext && self.work.local.codec.mode() == Mode::Encrypted {
-            return Some(Sorter::new(wanted, None));
-        }
-        Some(Sorter::new(wanted, Scratch::create(&**self.to, Dir::Tmp, self.plan.bytes)))
+        let may_spill = !has_plaintext || self.work.local.codec.mode() != Mode::Encrypted;
+        let scratch = may_spill.then(|| Scratch::create(&**self.to, Dir::Tmp, self.plan.bytes));
+        Some(Sorter::new(wanted, scratch.flatten()))
     }
 
     /// Copies the contents of a lost snapshot from the replica into a new file, and makes the new
@@ -385,9 +372,8 @@ impl Rebuild<'_> {
                     // The replica may have another mode, and has another key.
                     stored = encode(entries.source.decode(&mut decoder, stored)?)?;
                 }
-                let id = stored.entry.id;
-                state.next = id.index + 1;
-                state.last = Some(id);
+                state.next = stored.entry.id.index + 1;
+                state.last = Some(stored.entry.id);
                 writer.append(log.new_number, stored)?;
                 let is_full = writer.len() > size;
                 Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
@@ -426,12 +412,8 @@ fn rename_segments(to: &dyn Fs, names: &[String]) -> Result<()> {
 fn remove(fs: &dyn Fs, plan: &Plan) -> Result<()> {
     for step in &plan.steps {
         let Step::Remove(name) = step else { continue };
-        match fs.unlink(dir_of(name), name) {
-            Err(e) if e.kind() != ErrorKind::NotFound => {
-                return Err(Error::io("remove", fs.file_path(dir_of(name), name), e));
-            }
-            _ => {}
-        }
+        let file = FileLocation::new(fs, dir_of(name), name);
+        file.unlink_if_present().map_err(|e| file.error("remove", e))?;
     }
     // DURABILITY: a deleted corrupt snapshot must not reappear. The root needs no sync: the open
     // that follows syncs it first, and a segment that reappeared would be obsolete.

@@ -55,7 +55,7 @@ pub(crate) struct SegmentWriter {
     /// Batches that have been assigned an offset but not yet written.
     write_buffer: Vec<u8>,
     /// Entries of one group that are not in a batch yet, and their estimated length.
-    entries: Vec<StoredEntry>,
+    entries: StoredEntries,
     entries_len: u64,
 }
 
@@ -89,7 +89,7 @@ impl SegmentWriter {
             rows,
             shared,
             write_buffer: Vec::new(),
-            entries: Vec::new(),
+            entries: StoredEntries::new(header.mode()),
             entries_len: 0,
         };
         state.iter().try_for_each(|batch| writer.buffer_batch(batch, seq))?;
@@ -99,7 +99,7 @@ impl SegmentWriter {
     /// Appends an entry to a group. Call [`Self::flush`] after the group's last entry.
     pub(crate) fn append(&mut self, number: GroupNumber, stored: StoredEntry) -> Result<()> {
         let len = stored.entry.payload.len() as u64 + OVERHEAD;
-        if self.entries_len + len > BATCH_BYTES || self.entries.len() >= BATCH_ENTRIES {
+        if self.entries_len + len > BATCH_BYTES || self.entries.entries().len() >= BATCH_ENTRIES {
             self.flush(number)?;
         }
         self.entries_len += len;
@@ -109,20 +109,17 @@ impl SegmentWriter {
 
     /// Writes the buffered entries as one batch of the group `number`.
     pub(crate) fn flush(&mut self, number: GroupNumber) -> Result<()> {
-        if self.entries.is_empty() {
+        if self.entries_len == 0 {
             return Ok(());
         }
-        let mut entries = StoredEntries::new(self.header.mode());
-        for stored in self.entries.drain(..) {
-            entries.push(stored);
-        }
+        let entries = std::mem::replace(&mut self.entries, StoredEntries::new(self.header.mode()));
         self.entries_len = 0;
         self.write(number, Op::Stored(Box::new(entries)))
     }
 
     /// Writes a batch with one operation on the group `number`.
     pub(crate) fn write(&mut self, number: GroupNumber, op: Op<'_>) -> Result<()> {
-        debug_assert_eq!(self.entries.len(), 0, "a batch of group {number} overtakes entries");
+        debug_assert_eq!(self.entries_len, 0, "a batch of group {number} overtakes entries");
         let ops = GroupOps { number, created: None, ops: &[op], is_destroyed: false };
         // Readers reject longer batches. An entry from a replica can outgrow the limit when it is
         // encoded for this log.
@@ -159,11 +156,8 @@ impl SegmentWriter {
         let from = self.write_buffer.len();
         self.write_buffer.extend_from_slice(batch);
         self.new.assign_offset(&mut self.write_buffer[from..], seq);
-        if self.write_buffer.len() < WRITE_BUFFER_LEN {
-            Ok(())
-        } else {
-            self.write_buffered_batches()
-        }
+        let is_full = self.write_buffer.len() >= WRITE_BUFFER_LEN;
+        if is_full { self.write_buffered_batches() } else { Ok(()) }
     }
 
     fn write_buffered_batches(&mut self) -> Result<()> {
@@ -180,7 +174,7 @@ impl SegmentWriter {
     /// Writes the final marker and syncs the file. Returns the record that a successor would store
     /// about this segment.
     pub(crate) fn finish(mut self) -> Result<Predecessor> {
-        debug_assert_eq!(self.entries.len(), 0, "entries were appended but not flushed");
+        debug_assert_eq!(self.entries_len, 0, "entries were appended but not flushed");
         self.write_buffered_batches()?;
         let last_seq = self.new.seq();
         let marker = self.encode_marker();

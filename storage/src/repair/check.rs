@@ -158,8 +158,7 @@ fn first_lost<'a>(
     let after = &new.log.ledger;
     let end = kept.end;
     let ranges = before.certain_ranges(kept.start).take_while(|range| range.first < end);
-    let ranges = ranges.filter(|range| range.is_intact());
-    for range in ranges {
+    for range in ranges.filter(|range| range.is_intact()) {
         let last = range.last.min(end - 1);
         if !after.are_usable(range.first, last) {
             return Some(format!("lose intact entries among {}..{last}", range.first));

@@ -36,11 +36,10 @@ use crate::{
     options::{OnDamage, Options},
     read::LogReader,
     repair::{
-        ApplyOptions, Refusal, RepairError, RepairOptions,
+        ApplyOptions, Refusal, RepairError, RepairOptions, RepairRequest,
         apply::execute,
         opened::open_log,
         peer_entries::{MissingData, depends_on_termless_id, next_want},
-        plan::PlanMode,
         reader::reader,
         retry_reads,
         salvage::{LogSource, salvage},
@@ -425,11 +424,10 @@ impl DamagedLog {
         let replica = staged.is_some().then_some(&*staging);
         staged.map_or(Ok(()), Log::close)?;
         let repair_options = RepairOptions { replica, ..RepairOptions::default() };
-        let mode = PlanMode { rewrite_all: false, peer_slots: Some(promises) };
-        let plan = repair_options.for_group(None).plan_with(&*fs, &options, mode)?;
-        if let Some(why) = &plan.hopeless {
-            return refuse(why);
-        }
+        let request =
+            RepairRequest { peer_slots: Some(promises), ..repair_options.for_group(None) };
+        let plan = request.plan_with(&*fs, &options)?;
+        plan.check_possible()?;
         if plan.loss.is_some() && !loses_end {
             return refuse("cannot repair from peers: entries would be lost");
         }

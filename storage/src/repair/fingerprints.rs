@@ -73,9 +73,8 @@ pub(super) fn fingerprints(
     log: LogSource<'_>,
     indexes: RangeInclusive<Index>,
 ) -> Result<Vec<Fingerprint>> {
-    if let Some(known) =
-        log.fingerprints.and_then(|known| look_up(known, *indexes.start(), *indexes.end()))
-    {
+    let (first, last) = indexes.clone().into_inner();
+    if let Some(known) = log.fingerprints.and_then(|known| look_up(known, first, last)) {
         return Ok(known.to_vec());
     }
     let mut run = Vec::new();

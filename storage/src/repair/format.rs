@@ -5,9 +5,7 @@
 
 use crate::{
     batch::{Format, groups::GroupNumber},
-    entry::Index,
-    layout::SegmentId,
-    repair::Step,
+    repair::{Step, plan::SegmentSpec},
     segment::header::SegmentHeader,
 };
 
@@ -17,16 +15,11 @@ pub(super) fn as_single_log(header: SegmentHeader, number: GroupNumber) -> Segme
     SegmentHeader { format: Format::SingleLog, log_id: header.log_id.of_group(number), ..header }
 }
 
-/// Describes the writing of a segment after the segment `kept`. The step for a single log names the
-/// `entries` written, and that for a multi-group store counts its added groups.
-pub(super) fn write_step(
-    header: &SegmentHeader,
-    kept: Option<SegmentId>,
-    entries: Option<(Index, Index)>,
-    group_count: u64,
-) -> Step {
-    match header.format {
-        Format::SingleLog => Step::Write(header.id, kept, entries),
-        Format::Groups => Step::WriteGroups(header.id, kept, group_count),
+/// Describes the writing of the segment `spec`. The step for a single log names the entries
+/// written, and that for a multi-group store counts its added groups.
+pub(super) fn write_step(spec: &SegmentSpec, group_count: u64) -> Step {
+    match spec.header.format {
+        Format::SingleLog => Step::Write(spec.header.id, spec.kept, spec.logs[0].written()),
+        Format::Groups => Step::WriteGroups(spec.header.id, spec.kept, group_count),
     }
 }

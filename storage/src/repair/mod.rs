@@ -100,6 +100,8 @@ mod termless;
 
 use std::{fmt, ops::RangeInclusive, sync::Arc};
 
+use bytes::Bytes;
+
 use crate::{
     entry::{EntryId, Index, LogId},
     envelope::MasterKey,
@@ -150,6 +152,8 @@ impl<'a> RepairOptions<'a> {
             keys: &[],
             allows_plaintext: true,
             may_cut: |_, _| false,
+            rewrite_all: false,
+            peer_slots: None,
         }
     }
 
@@ -166,6 +170,13 @@ pub struct RepairRequest<'a> {
     keys: &'a [MasterKey],
     allows_plaintext: bool,
     may_cut: fn(&GroupSummary, bool) -> bool,
+    /// Set for `recover`, which writes every entry of the selected log as a single log, whether or
+    /// not it is damaged.
+    rewrite_all: bool,
+    /// Set for repair from peers. The replica is then the staging log, which holds entries fetched
+    /// for this specific damage and wins any conflict. The given slots are written to the new
+    /// segment with `Class::Promise`.
+    peer_slots: Option<&'a [(u64, Bytes)]>,
 }
 
 impl<'a> RepairRequest<'a> {
@@ -516,8 +527,8 @@ impl Plan {
 #[non_exhaustive]
 pub enum RepairError {
     /// A safety check refused the repair. The log is unchanged.
-    #[error("{0}")]
-    Refused(Refusal),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     /// An error from the log or the file system.
     #[error(transparent)]
     Log(#[from] Error),
@@ -527,12 +538,6 @@ pub enum RepairError {
          repeat the repair on its backup or replace the node"
     )]
     Diverged(String),
-}
-
-impl From<Refusal> for RepairError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
-    }
 }
 
 /// A safety check that refused a repair.

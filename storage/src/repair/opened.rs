@@ -11,7 +11,7 @@
 //!
 //! INVARIANT: a log that differs records that as a loss, if the directory can be written.
 
-use std::{any::Any, collections::BTreeMap, ops::Range, sync::Arc};
+use std::{any::Any, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
@@ -122,11 +122,7 @@ fn planned_logs(work: &RepairWork) -> impl Iterator<Item = PlannedLog<'_>> {
             let state = LogState { next: plan.end(), ..plan.state.clone() };
             return Some(PlannedLog { store, assessed, key, state, is_rebuilt: true });
         }
-        let is_damaged = assessed.corruption().is_some()
-            || store.newly_corrupt.contains_key(&assessed.number)
-            || assessed.ledger.has_missing()
-            || assessed.ledger.is_uncertain();
-        if !has_others || is_damaged {
+        if !has_others || store.is_broken(assessed) {
             // The plan promises nothing about a log that it leaves behind or leaves damaged.
             return None;
         }
@@ -138,18 +134,15 @@ fn planned_logs(work: &RepairWork) -> impl Iterator<Item = PlannedLog<'_>> {
 impl PlannedLog<'_> {
     fn compare(&self, log: &Log) -> Option<Difference> {
         let LogState { first, next, hard_state, .. } = self.state;
-        let found = log.first_log_index()..log.next_log_index();
-        let has_range = match self.is_rebuilt {
-            true => found == (first..next),
-            false => found.start <= first && found.end >= next,
-        };
+        let (start, end) = (log.first_log_index(), log.next_log_index());
         let loss = self.data_loss();
-        let has_loss =
-            if self.is_rebuilt { log.data_loss() == loss } else { log.data_loss() <= loss };
+        let (has_range, has_loss) = match self.is_rebuilt {
+            true => (start == first && end == next, log.data_loss() == loss),
+            false => (start <= first && end >= next, log.data_loss() <= loss),
+        };
         let (text, loss) = if !self.has_promises(log) {
             (format!("lacks its hard state of term {}", hard_state.term), DataLoss::Vote)
         } else if !has_range {
-            let Range { start, end } = found;
             let text = format!(
                 "holds the entries from {start} to before {end} instead of from {first} to before \
                  {next}"
@@ -161,7 +154,7 @@ impl PlannedLog<'_> {
         } else {
             return None;
         };
-        let maybe_lost = (found.end < next).then_some(found.end);
+        let maybe_lost = (end < next).then_some(end);
         Some(self.difference(text, Some(InheritedLoss { loss, maybe_lost })))
     }
 

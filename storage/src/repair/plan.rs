@@ -27,8 +27,6 @@ use std::{
     fmt,
 };
 
-use bytes::Bytes;
-
 use self::{diagnosis::Diagnosis, estimate::estimate_lens, log::LogPlanner};
 pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
@@ -38,8 +36,8 @@ use crate::{
     fs::{Fs, Uncached},
     hard_state::data_loss::DataLoss,
     inspect::{
-        Code, Finding, GroupSummary, Inventory, ReadFailure, Severity, Verified, VerifyOptions,
-        VerifyReport, list_files, verify_for_reading,
+        Code, Finding, Inventory, ReadFailure, Severity, Verified, VerifyOptions, VerifyReport,
+        list_files, verify_for_reading,
     },
     layout::{SegmentId, index_name, segment_name},
     options::Options,
@@ -68,17 +66,6 @@ impl fmt::Debug for RepairWork {
     }
 }
 
-/// Planning options for `recover` and for repair from peers.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct PlanMode<'a> {
-    /// Write every entry of the selected log as a single log, whether or not it is damaged.
-    pub(crate) rewrite_all: bool,
-    /// Set for repair from peers. The replica is then the staging log, which holds entries fetched
-    /// for this specific damage and wins any conflict. The given slots are written to the new
-    /// segment with `Class::Promise`.
-    pub(crate) peer_slots: Option<&'a [(u64, Bytes)]>,
-}
-
 /// Plans the repair of the directory `fs`, or the trim or truncation of its default log that
 /// `repair_options` requests. Takes no lock and writes nothing. [`RepairOptions::for_group`]
 /// selects another group.
@@ -100,59 +87,44 @@ impl RepairRequest<'_> {
     /// As [`plan()`]; `Group` if the group does not exist.
     pub fn plan(&self, fs: &dyn Fs) -> Result<Plan, RepairError> {
         let options = self.add_keys(&Options::new());
-        self.plan_with(&Uncached::new(fs), &options, PlanMode::default())
+        self.plan_with(&Uncached::new(fs), &options)
     }
 
     /// Uses only the keys and the compression setting of `options`, and not the request's keys.
-    pub(crate) fn plan_with(
-        &self,
-        fs: &dyn Fs,
-        options: &Options,
-        mode: PlanMode<'_>,
-    ) -> Result<Plan, RepairError> {
+    pub(crate) fn plan_with(&self, fs: &dyn Fs, options: &Options) -> Result<Plan, RepairError> {
         let verified = verify_for_reading(fs, VerifyOptions::new(), options.master_keys())?;
         let Verified { ref report, assessment, ref inventory } = verified;
         let mut plan = Plan::unchanged(report, self.group)?;
         let is_truncated = report.findings.iter().any(|finding| finding.code == Code::W107);
-        match salvage::extend(fs, inventory, assessment)? {
-            Some(local) => {
-                // A node that repairs itself needs the error, to retry after a shortage.
-                let reports_troubles = plan.hopeless.is_some() && mode.peer_slots.is_none();
-                let mut local = if reports_troubles { local } else { local.readable()? };
-                for log in local.logs.values_mut().filter(|log| log.may_be_in_gap) {
-                    log.assume_loss_in_gap(self.repair_options.replica.is_some());
-                }
-                if mode.rewrite_all && self.repair_options.replica.is_none() {
-                    untrim_selected(&mut local, self.group, report);
-                }
-                let unknown =
-                    Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
-                let selected = local.find(fs, self.group).ok_or(unknown)?;
-                plan.is_unused_default_log =
-                    self.group.is_none() && local.logs.len() > 1 && !selected.log.is_used();
-                let repair_options = self.repair_options;
-                let diagnosis = Diagnosis::of(selected, report);
-                let planner = Planner {
-                    repair_options,
-                    may_cut: self.may_cut,
-                    options,
-                    mode,
-                    report,
-                    inventory,
-                    selected,
-                    diagnosis,
-                    is_truncated,
-                };
-                if let Some(work) = planner.run(&mut plan)? {
-                    plan.work = Some(Box::new(RepairWork { local, ..work }));
-                }
+        if let Some(local) = salvage::extend(fs, inventory, assessment)? {
+            // A node that repairs itself needs the error, to retry after a shortage.
+            let reports_troubles = plan.hopeless.is_some() && self.peer_slots.is_none();
+            let mut local = if reports_troubles { local } else { local.readable()? };
+            let has_replica = self.repair_options.replica.is_some();
+            for log in local.logs.values_mut().filter(|log| log.may_be_in_gap) {
+                log.assume_loss_in_gap(has_replica);
             }
-            None => {
-                let why =
-                    "no segment has a readable header, so no data in this log can be validated";
-                plan.is_data_gone = plan.hopeless.is_none();
-                plan.hopeless.get_or_insert(why.to_owned());
+            // The trimmed entries of the selected log may make up for its lost snapshot.
+            if self.rewrite_all
+                && !has_replica
+                && let Some(log) = local.logs.values_mut().find(|log| log.key == self.group)
+                && let Some(ledger) = older_base::untrim(log, report)
+            {
+                log.ledger = ledger;
             }
+            let unknown = Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
+            let selected = local.find(fs, self.group).ok_or(unknown)?;
+            plan.is_unused_default_log =
+                self.group.is_none() && local.logs.len() > 1 && !selected.log.is_used();
+            let diagnosis = Diagnosis::of(selected, report);
+            let request = *self;
+            let planner = Planner { request, report, inventory, selected, diagnosis, is_truncated };
+            let work = planner.run(&mut plan, options)?;
+            plan.work = work.map(|work| Box::new(RepairWork { local, ..work }));
+        } else {
+            let why = "no segment has a readable header, so no data in this log can be validated";
+            plan.is_data_gone = plan.hopeless.is_none();
+            plan.hopeless.get_or_insert(why.to_owned());
         }
         if !self.allows_plaintext && plan.stores_decrypted_data() {
             return Err(Refusal::Plaintext.into());
@@ -170,21 +142,9 @@ impl RepairRequest<'_> {
     }
 }
 
-/// Restores the trimmed entries of the log with this key, if they make up for its lost snapshot.
-fn untrim_selected(store: &mut Assessment, key: Option<u64>, report: &VerifyReport) {
-    if let Some(log) = store.logs.values_mut().find(|log| log.key == key)
-        && let Some(ledger) = older_base::untrim(log, report)
-    {
-        log.ledger = ledger;
-    }
-}
-
 /// The inputs from which a [`Plan`] is made.
 struct Planner<'a> {
-    repair_options: RepairOptions<'a>,
-    may_cut: fn(&GroupSummary, bool) -> bool,
-    options: &'a Options,
-    mode: PlanMode<'a>,
+    request: RepairRequest<'a>,
     report: &'a VerifyReport,
     inventory: &'a Inventory,
     /// The log that the plan's top-level fields describe.
@@ -196,9 +156,9 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     /// Fills in `plan`. Returns the work to do, if any. The caller fills in its field `local`.
-    fn run(&self, plan: &mut Plan) -> Result<Option<RepairWork>, RepairError> {
+    fn run(&self, plan: &mut Plan, options: &Options) -> Result<Option<RepairWork>, RepairError> {
         let LogSource { store, log, .. } = self.selected;
-        let diagnosis = &self.diagnosis;
+        let repair_options = self.request.repair_options;
         self.describe_unchanged(plan);
         if store.foreign.contains(&store.newest().header.id) {
             let why = "the newest segment belongs to another log than most others: move the files \
@@ -209,15 +169,21 @@ impl Planner<'_> {
             return Ok(None);
         }
         let rebuilds_selected = self.must_rebuild_selected()?;
-        let is_whole_store = log.number == 0 && !self.repair_options.is_manual_edit();
+        let is_whole_store = log.number == 0 && !repair_options.is_manual_edit();
         let restores_others = is_whole_store && plan.groups.iter().any(|g| g.obstacle.is_some());
         // A replica is read only if some log needs it.
-        let replica = self.repair_options.replica.filter(|_| rebuilds_selected || restores_others);
-        let replica = replica.map(|fs| read_replica(fs, self.options)).transpose()?;
-        if let Some(replica) = &replica {
-            plan.replica_only_groups = self.replica_only_groups(replica);
+        let replica = repair_options.replica.filter(|_| rebuilds_selected || restores_others);
+        let replica = replica.map(|fs| read_replica(fs, options)).transpose()?;
+        if let Some(replica) = &replica
+            && store.may_hide_groups()
+            && !self.request.rewrite_all
+        {
+            // The damage may hide the groups that only the replica has.
+            let ours: BTreeSet<_> = store.logs.values().filter_map(|log| log.key).collect();
+            let theirs: BTreeSet<_> = replica.logs.values().filter_map(|log| log.key).collect();
+            plan.replica_only_groups = theirs.difference(&ours).copied().collect();
         }
-        let source = self.repair_options.replica.zip(replica.as_ref());
+        let source = repair_options.replica.zip(replica.as_ref());
         let mut logs = Vec::new();
         if rebuilds_selected {
             let theirs = source.and_then(|(fs, store)| store.find(fs, log.key));
@@ -229,14 +195,14 @@ impl Planner<'_> {
             plan.usable_from = rebuilt.loss.and_then(|_| planner.first_after_damage());
             plan.replaced_from = rebuilt.replaced_from;
             let is_uncovered = rebuilt.trims_uncovered();
-            plan.is_trim_uncovered = is_uncovered && self.repair_options.keep_from.is_some();
-            plan.is_start_lost = is_uncovered && self.repair_options.keep_from.is_none();
+            plan.is_trim_uncovered = is_uncovered && repair_options.keep_from.is_some();
+            plan.is_start_lost = is_uncovered && repair_options.keep_from.is_none();
             plan.vows_doubtful = rebuilt.vows_doubtful;
             plan.slots_doubtful = rebuilt.slots_doubtful;
             plan.unproven = rebuilt.unproven;
             plan.hopeless = rebuilt.hopeless.clone();
-            plan.is_data_gone = plan.hopeless.is_some();
             if plan.hopeless.is_some() {
+                plan.is_data_gone = true;
                 if self.can_recover() && older_base::untrim(log, self.report).is_some() {
                     plan.hopeless = Some(older_base::NEEDS_RECOVER.to_owned());
                 }
@@ -252,12 +218,10 @@ impl Planner<'_> {
         if restores_others {
             logs.extend(self.restore_groups(plan, source)?);
         }
-        if logs.is_empty() && !diagnosis.needs_segment {
-            if diagnosis.needs_open {
-                // An open repairs this damage by itself.
-                plan.steps.push(Step::Open);
-            }
-            return Ok(if plan.is_empty() { None } else { Some(RepairWork::default()) });
+        if logs.is_empty() && !self.diagnosis.needs_segment {
+            // An open repairs some damage by itself.
+            plan.steps.extend(self.diagnosis.needs_open.then_some(Step::Open));
+            return Ok(self.diagnosis.needs_open.then(RepairWork::default));
         }
         let write = self.plan_segment(plan, logs);
         self.plan_steps(plan, &write);
@@ -277,20 +241,9 @@ impl Planner<'_> {
         plan.unproven = log.unproven.filter(|_| store.newest().header.confines_damage());
         plan.data_loss = state.data_loss().filter(|_| log.may_be_in_gap);
         plan.slots_doubtful = log.may_be_in_gap;
-        plan.groups =
-            store.logs.values().filter_map(|log| self.diagnosis.groups.unchanged(log)).collect();
+        let groups = store.logs.values().filter_map(|log| self.diagnosis.unchanged(store, log));
+        plan.groups = groups.collect();
         plan.groups.sort_unstable_by_key(|group| group.key);
-    }
-
-    /// Returns the keys of the groups that `replica` has, and that the damage may hide locally.
-    fn replica_only_groups(&self, replica: &Assessment) -> Vec<u64> {
-        let store = self.selected.store;
-        if !store.may_hide_groups() || self.mode.rewrite_all {
-            return Vec::new();
-        }
-        let ours: BTreeSet<_> = store.logs.values().filter_map(|log| log.key).collect();
-        let theirs: BTreeSet<_> = replica.logs.values().filter_map(|log| log.key).collect();
-        theirs.difference(&ours).copied().collect()
     }
 
     /// Returns whether `recover` accepts the selected log. Without a key, the operator would expect
@@ -305,22 +258,23 @@ impl Planner<'_> {
     fn must_rebuild_selected(&self) -> Result<bool, Refusal> {
         let LogSource { store, log, .. } = self.selected;
         let refuse = |why: &str| Err(Refusal::Hopeless(why.to_owned()));
-        if self.mode.rewrite_all && !self.can_recover() {
+        if self.request.rewrite_all && !self.can_recover() {
             return refuse(
                 "cannot recover a whole multi-group store into a new directory; select one group \
                  with --group KEY, or use `repair`, which backs the store up and repairs it \
                  in place",
             );
         }
-        let RepairOptions { keep_from, keep_to, .. } = self.repair_options;
+        let RepairOptions { replica, keep_from, keep_to } = self.request.repair_options;
+        let is_manual_edit = self.request.repair_options.is_manual_edit();
         let trims_damage = keep_to.is_none() && keep_from > Some(log.ledger.first_unusable());
-        if self.repair_options.is_manual_edit() && self.diagnosis.is_damaged && !trims_damage {
+        if is_manual_edit && self.diagnosis.is_damaged && !trims_damage {
             return refuse("the log is damaged: repair it first, then trim or truncate it");
         }
         // The new segment no longer shows the gap, so no later repair would restore those groups.
         let skips_writers = log.number != 0
             && store.logs.values().any(|other| other.may_be_in_gap && other.number != log.number);
-        if skips_writers && self.repair_options.replica.is_some() && !self.mode.rewrite_all {
+        if skips_writers && replica.is_some() && !self.request.rewrite_all {
             return refuse(
                 "cannot repair only one group: a lost batch may belong to others, which no later \
                  repair could restore; repair the directory without --group first",
@@ -330,8 +284,8 @@ impl Planner<'_> {
         Ok(self.diagnosis.needs_rebuild
             || snapshots.any(|file| file.sound && log.is_gap_closed_by(file.id))
             || self.report.snapshots_of_lost_entries().any(|file| file.group == log.key)
-            || self.repair_options.is_manual_edit()
-            || self.mode.rewrite_all)
+            || is_manual_edit
+            || self.request.rewrite_all)
     }
 
     fn log_planner<'r>(
@@ -342,10 +296,10 @@ impl Planner<'_> {
         LogPlanner {
             ours: LogSource { fingerprints: Some(own), ..ours },
             theirs: theirs.map(|theirs| LogSource { fingerprints: Some(other), ..theirs }),
-            repair_options: self.repair_options,
+            repair_options: self.request.repair_options,
             report: self.report,
             is_truncated: self.is_truncated,
-            peer_slots: self.mode.peer_slots,
+            peer_slots: self.request.peer_slots,
         }
     }
 
@@ -356,7 +310,7 @@ impl Planner<'_> {
         // Skip the id that a lost newest segment may have had.
         let step = 1 + u64::from(plan.vows_doubtful || store.is_newest_lost);
         let id = names.max().map_or(0, |newest| *newest).saturating_add(step);
-        let write = if self.mode.rewrite_all {
+        let write = if self.request.rewrite_all {
             SegmentSpec::replacing_all(id, store, logs.remove(0))
         } else if store.newest().header.confines_damage() {
             SegmentSpec::replacing_newest(id, store, logs)
@@ -365,12 +319,13 @@ impl Planner<'_> {
         };
         let replaced = store.segments.iter().filter(|segment| Some(segment.header.id) > write.kept);
         // A truncation of a single log copies nothing from a segment of only dropped entries.
-        let last_kept = self.repair_options.keep_to.filter(|_| !write.header.confines_damage());
+        let last_kept =
+            self.request.repair_options.keep_to.filter(|_| !write.header.confines_damage());
         let sources = last_kept.map(|last| self.selected.log.segments_up_to(last));
         let is_source = |id| sources.as_ref().is_none_or(|sources| sources.contains(&id));
         let copied = replaced.filter(|segment| is_source(segment.header.id));
         plan.bytes += copied.map(|segment| segment.end).sum::<u64>();
-        if plan.bytes > SEGMENT_MAX && !self.mode.rewrite_all {
+        if plan.bytes > SEGMENT_MAX && !self.request.rewrite_all {
             plan.hopeless = Some(format!(
                 "{} bytes do not fit in one segment: recover the log into a new directory",
                 plan.bytes
@@ -391,7 +346,7 @@ impl Planner<'_> {
         };
         // `recover` leaves the directory as it is, and so drops no group.
         let mut keyless = store.keyless_groups.clone();
-        keyless.retain(|_| !self.mode.rewrite_all);
+        keyless.retain(|_| !self.request.rewrite_all);
         let files = self.inventory.snapshot_files().map(|(name, _)| name);
         let orphans = files.filter(|name| keyless.contains(&name.group));
         let orphans: Vec<_> = orphans.map(|name| name.file_name()).collect();
@@ -417,11 +372,8 @@ impl Planner<'_> {
         let snapshots = write.logs.iter().flat_map(|log| log.unusable_snapshots.clone());
         steps.extend(preserved.chain(snapshots).chain(orphans.clone()).map(Step::Quarantine));
         steps.extend(keyless.into_iter().map(Step::DropGroup));
-        for log in &write.logs {
-            steps.extend(log.steps());
-        }
-        let entries = write.logs.first().and_then(LogPlan::written);
-        steps.push(write_step(&write.header, write.kept, entries, plan.groups.len() as u64));
+        steps.extend(write.logs.iter().flat_map(LogPlan::steps));
+        steps.push(write_step(write, plan.groups.len() as u64));
         let segments = segments.keys().copied().filter(is_replaced).map(segment_name);
         let indexes = indexes.keys().copied().filter(is_replaced).map(index_name);
         let snapshots = write.logs.iter().flat_map(LogPlan::removed_snapshots);
@@ -534,13 +486,12 @@ impl Plan {
         }
         if let Some(work) = &self.work {
             add(&work.replica.as_ref().map(|theirs| theirs.log_id));
-            match &work.write {
-                Some(SegmentSpec { header, logs, .. }) => {
-                    for log in logs {
-                        add(&Some((header.id, log.truncation(), &log.sources, &log.state)));
-                    }
+            if let Some(SegmentSpec { header, logs, .. }) = &work.write {
+                for log in logs {
+                    add(&Some((header.id, log.truncation(), &log.sources, &log.state)));
                 }
-                None => add(&work.write),
+            } else {
+                add(&work.write);
             }
         }
         self.digest = format!("{hash:016x}");

@@ -8,10 +8,7 @@
 use std::sync::Arc;
 
 use crate::{
-    backup::{
-        copy::{FileLocation, copy},
-        mark_as_copy,
-    },
+    backup::{copy::FileLocation, mark_as_copy},
     directory,
     error::Error,
     fs::{Dir, Fs},
@@ -22,7 +19,7 @@ use crate::{
         Plan, Refusal, RepairError, RepairOptions, RepairRequest,
         apply::{Rebuild, dir_of},
         opened::open_once,
-        plan::{PlanMode, RepairWork},
+        plan::RepairWork,
     },
 };
 
@@ -66,11 +63,8 @@ impl RepairRequest<'_> {
         options: &Options,
     ) -> Result<Recovered, RepairError> {
         let options = &self.add_keys(options);
-        let mode = PlanMode { rewrite_all: true, peer_slots: None };
-        let plan = self.plan_with(from, options, mode)?;
-        if let Some(why) = &plan.hopeless {
-            return Err(Refusal::Hopeless(why.clone()).into());
-        }
+        let plan = Self { rewrite_all: true, ..*self }.plan_with(from, options)?;
+        plan.check_possible()?;
         let Some(work @ RepairWork { write: Some(write), .. }) = plan.work.as_deref() else {
             return Err(Refusal::Hopeless("there is nothing to salvage".to_owned()).into());
         };
@@ -87,7 +81,7 @@ impl RepairRequest<'_> {
             .map(|file| (&file.name, Dir::Snapshots, snapshot_name(file.id.index, file.id.term)));
         for (name, dir, new_name) in damaged.chain(usable) {
             let source = FileLocation::new(from, dir_of(name), name);
-            copy(source, FileLocation::new(&**to, dir, &new_name), None)?;
+            source.copy_to(FileLocation::new(&**to, dir, &new_name), None)?;
         }
         for dir in [Dir::Quarantine, Dir::Snapshots] {
             // DURABILITY: snapshots must be durable before the segments that need them are visible.

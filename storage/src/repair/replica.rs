@@ -102,7 +102,6 @@ impl LogPair<'_> {
         let Self { local, replica } = self;
         let ours = &local.log.ledger;
         let theirs = &replica.log.ledger;
-        let first_unusable = ours.first_unusable();
         let agreement = self.check_agreement()?;
         check_bases(ours, theirs)?;
         check_committed_last(local.log, replica.log)?;
@@ -115,8 +114,8 @@ impl LogPair<'_> {
         let first_later = ids.find(|id| is_later(*id)).map(|id| id.index);
         let possible_local_end = first_later.unwrap_or(theirs.state.next);
         let limit = if ours.is_end_lost { known_end.max(possible_local_end) } else { known_end };
-        let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
-        let mut at = first_unusable;
+        let mut merged = MergedEntries::default();
+        let mut at = ours.first_unusable();
         while at < limit {
             let mut last = ours.same_status_until(at);
             let is_copied = !ours.is_usable(at);
@@ -138,12 +137,14 @@ impl LogPair<'_> {
         let shared =
             agreement.first_equal_suspect.filter(|at| (merged.end..=merged.confirmed).contains(at));
         merged.confirmed_suspect = shared.and_then(|at| ours.id(at));
-        merged.unproven = unproven(ours, &merged);
+        // If the local tail is lost, the indexes after the copies are unconfirmed too.
+        let in_tail = ours.is_end_lost.then(|| merged.end.min(merged.confirmed.saturating_add(1)));
+        let unconfirmed: Vec<_> = unconfirmed_starts(&merged).collect();
+        merged.unproven = unconfirmed.iter().copied().chain(in_tail).min();
         // No leader can check an entry without a term, so an unconfirmed one would stay.
         let is_termless = |at: &Index| theirs.id(*at).is_some_and(|id| id.term == 0);
-        let mut unconfirmed = unconfirmed_sources(&merged).map(|it| it.first).filter(is_termless);
-        let unchecked = unconfirmed.find(|&at| !self.has_lost_batches(at));
-        drop(unconfirmed);
+        let mut termless = unconfirmed.into_iter().filter(is_termless);
+        let unchecked = termless.find(|&at| !self.has_lost_batches(at));
         let doubtful = self.first_doubtful(&merged, agreement);
         merged.maybe_stale = doubtful.into_iter().chain(unchecked).min();
         Ok(merged)
@@ -183,7 +184,7 @@ impl LogPair<'_> {
             .missing_last_id()
             .is_some_and(|own| theirs.id(own.index).is_some_and(|other| other != own));
         // Within a source, neither log changes its term.
-        let unconfirmed = unconfirmed_sources(merged).map(|source| source.first).find(|&at| {
+        let unconfirmed = unconfirmed_starts(merged).find(|&at| {
             last_local.is_some_and(|source| at < source.first)
                 || (may_lack_committed && local.has_committed_or_marked(at))
                 || ends_differently
@@ -210,12 +211,8 @@ impl LogPair<'_> {
         let has_later_leader =
             |at| ours.id(at).zip(their_term).is_some_and(|(next, term)| next.term >= term);
         let joins = sources.windows(2).filter(|pair| pair[0].theirs && !pair[1].theirs);
-        joins.map(|pair| pair[1].first).find(|&next| {
-            let copy = next - 1;
-            !(local.has_committed_or_marked(copy)
-                || matched >= Some(copy)
-                || has_later_leader(next))
-        })
+        let is_confirmed = |copy| local.has_committed_or_marked(copy) || matched >= Some(copy);
+        joins.map(|pair| pair[1].first).find(|&at| !is_confirmed(at - 1) && !has_later_leader(at))
     }
 
     /// Checks that the logs agree on the id and the payload of every entry that both know.
@@ -257,13 +254,10 @@ impl LogPair<'_> {
         }
         // A lost batch may have replaced committed indexes, but nothing shows that it did.
         let committed = local.log.commit().min(replica.log.commit());
-        match agreement.first_difference {
-            Some((index, crcs))
-                if index <= committed && !agreement.has_equal && !self.has_lost_batches(index) =>
-            {
-                Err(self.payload_conflict(index, crcs).into())
-            }
-            _ => Ok(agreement),
+        let conflict = agreement.first_difference.filter(|_| !agreement.has_equal);
+        match conflict.filter(|&(index, _)| index <= committed && !self.has_lost_batches(index)) {
+            Some((index, crcs)) => Err(self.payload_conflict(index, crcs).into()),
+            None => Ok(agreement),
         }
     }
 
@@ -281,11 +275,10 @@ impl LogPair<'_> {
 
     /// Returns whether the two logs may store the entry `id` with different bytes.
     fn id_decides(self, id: EntryId) -> bool {
-        let [own, other] = [self.local, self.replica]
-            .map(|source| source.log.openraft_slots(&source.store.codec, source.store.log_id));
+        let slots = |it: LogSource<'_>| it.log.openraft_slots(&it.store.codec, it.store.log_id);
         // The damage may include either slot, so only the replica must have both.
-        let is_same_kind = own.is_some() || self.local.log.hidden.vote;
-        is_same_kind && other.is_some_and(|slots| slots.id_decides(id))
+        let is_same_kind = slots(self.local).is_some() || self.local.log.hidden.vote;
+        is_same_kind && slots(self.replica).is_some_and(|slots| slots.id_decides(id))
     }
 }
 
@@ -329,12 +322,10 @@ fn term_conflict(own: EntryId, other: EntryId) -> Refusal {
 fn has_current_leader(ours: &Ledger, theirs: &Ledger) -> bool {
     let term = ours.state.hard_state.term;
     let ids = theirs.certain_ranges(0).filter_map(|range| range.status.id(range.last));
-    ids.last().is_some_and(|last| match term {
-        // The application has no terms, or stores its hard state elsewhere.
-        0 => false,
-        // Tags distinguish several leaders of one term.
-        _ => last.term > term || (last.term == term && ours.tags().leader_tag(last) == 0),
-    })
+    // Tags distinguish several leaders of one term.
+    let is_current = |id: EntryId| id.term == term && ours.tags().leader_tag(id) == 0;
+    // With term 0, the application has no terms, or stores its hard state elsewhere.
+    term > 0 && ids.last().is_some_and(|last| last.term > term || is_current(last))
 }
 
 /// Returns whether the replica's entry at `index` is shown to follow the local entry before it,
@@ -382,18 +373,10 @@ fn last_matched(local: &AssessedLog, theirs: &Ledger, agreement: Agreement) -> O
         .max()
 }
 
-/// Returns the unconfirmed part of each copied range that has one.
-fn unconfirmed_sources(merged: &MergedEntries) -> impl Iterator<Item = Source> {
-    let copies = merged.sources.iter().filter(|source| source.theirs);
-    let unconfirmed = copies.filter(|source| source.last > merged.confirmed);
-    unconfirmed.map(|source| Source { first: source.first.max(merged.confirmed + 1), ..*source })
-}
-
-/// Returns the first unconfirmed index among the copied entries and, if the local tail is lost, the
-/// indexes after them.
-fn unproven(ours: &Ledger, merged: &MergedEntries) -> Option<Index> {
-    let in_tail = ours.is_end_lost.then(|| merged.end.min(merged.confirmed.saturating_add(1)));
-    unconfirmed_sources(merged).map(|source| source.first).chain(in_tail).min()
+/// Returns the first unconfirmed index of each copied range that has one.
+fn unconfirmed_starts(merged: &MergedEntries) -> impl Iterator<Item = Index> {
+    let unconfirmed = merged.sources.iter().filter(|it| it.theirs && it.last > merged.confirmed);
+    unconfirmed.map(|source| source.first.max(merged.confirmed + 1))
 }
 
 impl Agreement {

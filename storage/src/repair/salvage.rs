@@ -117,6 +117,16 @@ impl Assessment {
         self.is_newest_lost || (lists_groups && self.has_unattributed_gap)
     }
 
+    /// Returns whether `log` cannot be opened.
+    pub(super) fn is_corrupt(&self, log: &AssessedLog) -> bool {
+        log.corruption().is_some() || self.newly_corrupt.contains_key(&log.number)
+    }
+
+    /// Returns whether `log` may have lost more than payloads.
+    pub(super) fn is_broken(&self, log: &AssessedLog) -> bool {
+        self.is_corrupt(log) || log.ledger.has_missing() || log.ledger.is_uncertain()
+    }
+
     /// Returns the log of the group with this key, or that of group 0 for `None`.
     pub(crate) fn find<'a>(&'a self, fs: &'a dyn Fs, key: Option<u64>) -> Option<LogSource<'a>> {
         let log = self.logs.values().find(|log| log.key == key)?;
@@ -234,11 +244,8 @@ impl AssessedLog {
     /// lost. If the snapshot covers the first entry, that entry is trimmed and becomes `prev`.
     pub(super) fn restore_prev(&mut self) {
         let LogState { first, prev, mark, .. } = self.ledger.state;
-        if first <= 1 || prev.is_some() {
-            // No entry precedes the first, or its id has survived.
-            return;
-        }
-        let Some(mark) = mark else { return };
+        // There is nothing to restore if no entry precedes the first, or if its id has survived.
+        let Some(mark) = mark.filter(|_| first > 1 && prev.is_none()) else { return };
         if mark.id.index == first - 1 {
             self.ledger.state.prev = Some(mark.id);
         } else if mark.id.index >= first

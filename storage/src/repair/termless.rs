@@ -26,15 +26,12 @@ impl<'a> LogPair<'a> {
         }
         let mut identified = BTreeSet::new();
         for (site, indexes) in batches {
-            let has_batch = self
-                .segment_in_both(site.segment)
-                .is_some_and(|[_, theirs]| site.offset < theirs.end);
+            let in_both = self.segment_in_both(site.segment);
+            let has_batch = in_both.is_some_and(|[_, theirs]| site.offset < theirs.end);
             // No later batch of the replica may have replaced the entry.
-            let is_there = |index: &&Index| {
-                start_of(replica, **index)
-                    .is_some_and(|at| at.segment == site.segment && at <= site)
-            };
-            identified.extend(indexes.iter().filter(|_| has_batch).filter(is_there));
+            let is_there = |at: Site| has_batch && at.segment == site.segment && at <= site;
+            let is_held = |index: &&Index| start_of(replica, **index).is_some_and(is_there);
+            identified.extend(indexes.iter().filter(is_held));
             identified.extend(self.confirmed_by_digest(site, &indexes)?);
         }
         Ok(identified)

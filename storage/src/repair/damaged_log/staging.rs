@@ -9,7 +9,7 @@ use crate::{
     entry::{EntryId, Index},
     envelope::Mode,
     error::{Error, Result},
-    fs::{Dir, DirEntry, Fs, Kind},
+    fs::{Dir, Fs, Kind},
     layout::{Classified, classify},
     log::Log,
     options::{OnDamage, Options},
@@ -56,11 +56,10 @@ impl DamagedLog {
 
     /// Returns the options for the staging log, which has no background worker.
     fn staging_options(&self) -> Options {
-        let options = match self.salvaged.codec.encoding().directory_mode() {
-            Mode::Compressed => self.options.clone().compression(true),
-            Mode::Plain | Mode::Encrypted => self.options.clone(),
-        };
-        options.background(false).on_damage(OnDamage::Refuse).reuse_files(0)
+        let is_compressed = self.salvaged.codec.encoding().directory_mode() == Mode::Compressed;
+        let options = self.options.clone().background(false).on_damage(OnDamage::Refuse);
+        let options = options.reuse_files(0);
+        if is_compressed { options.compression(true) } else { options }
     }
 
     /// Identifies the damaged log state by the id and salt of its newest segment. These change with
@@ -99,11 +98,8 @@ impl DamagedLog {
             source.entries(log.next_log_index()..=to - 1).read(&mut |entry| {
                 bytes += entry.payload.len() as u64;
                 entries.push(entry);
-                Ok(if bytes < COPY_LEN {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                })
+                let is_full = bytes >= COPY_LEN;
+                Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
             log.append(&entries)?;
         }
@@ -126,10 +122,8 @@ pub(super) fn delete_staging_log(staging: &dyn Fs) -> Result<()> {
             Err(e) if e.is_not_found() => continue,
             found => found?,
         };
-        let is_own = |file: &&DirEntry| {
-            file.kind == Kind::File && classify(dir, &file.name) != Classified::Foreign
-        };
-        for file in found.iter().filter(is_own) {
+        let files = found.iter().filter(|file| file.kind == Kind::File);
+        for file in files.filter(|file| classify(dir, &file.name) != Classified::Foreign) {
             // DURABILITY: no directory sync. A staging log that reappears after a crash has an
             // outdated `damage_id`, so it is deleted again.
             let removed = staging.unlink(dir, &file.name);

@@ -27,17 +27,18 @@ pub(super) struct Diagnosis {
     pub(super) needs_segment: bool,
     /// An open would repair something or newly mark a group as corrupt.
     pub(super) needs_open: bool,
-    pub(super) groups: DamagedGroups,
+    /// The groups of a multi-group store that have lost any data.
+    pub(super) damaged_groups: BTreeSet<GroupNumber>,
 }
 
 impl Diagnosis {
     pub(super) fn of(selected: LogSource<'_>, report: &VerifyReport) -> Self {
         let LogSource { store, log, .. } = selected;
-        let findings = &report.findings;
         if !store.newest().header.confines_damage() {
             return Self::of_whole_directory(report);
         }
-        let groups = DamagedGroups::of(store, report);
+        let damaged_groups = damaged_groups(store, report);
+        let needs_rebuild = damaged_groups.contains(&log.number);
         let newest = store.newest().header.id;
         let is_newest_refused = store.refusal().is_some_and(|defect| defect.site.segment == newest);
         let is_fixed_by_open = |f: &Finding| {
@@ -45,15 +46,15 @@ impl Diagnosis {
                 && matches!(f.code, Code::W101 | Code::W103 | Code::W104)
         };
         Self {
-            is_damaged: groups.contains(log) || store.has_unattributed_gap,
-            needs_rebuild: groups.contains(log),
+            is_damaged: needs_rebuild || store.has_unattributed_gap,
+            needs_rebuild,
             needs_segment: store.has_unattributed_gap
                 || is_newest_refused
                 || !store.foreign.is_empty(),
-            needs_open: findings.iter().any(is_fixed_by_open)
-                || !groups.unrecorded.is_empty()
+            needs_open: report.findings.iter().any(is_fixed_by_open)
+                || store.logs.values().any(|log| has_unrecorded_corruption(store, log))
                 || !store.newest().corrections.is_empty(),
-            groups,
+            damaged_groups,
         }
     }
 
@@ -72,49 +73,10 @@ impl Diagnosis {
             ..Self::default()
         }
     }
-}
-
-/// The damaged groups of a store. `broken` is a superset of `unusable`, which is a superset of
-/// `unrecorded`.
-#[derive(Default)]
-pub(super) struct DamagedGroups {
-    /// The groups that have lost more than payloads.
-    broken: BTreeSet<GroupNumber>,
-    /// The groups whose logs cannot be opened.
-    unusable: BTreeSet<GroupNumber>,
-    /// The groups that the next open will record as corrupt for the first time.
-    unrecorded: BTreeSet<GroupNumber>,
-}
-
-impl DamagedGroups {
-    fn of(store: &Assessment, report: &VerifyReport) -> Self {
-        let mut found = Self::default();
-        let errors = report.findings.iter().filter(|finding| finding.severity == Severity::Error);
-        let beyond_payloads = errors.filter(|finding| !finding.code.is_faulty_entry());
-        found.broken.extend(beyond_payloads.flat_map(|finding| &finding.numbers));
-        found.unusable.extend(store.newly_corrupt.keys());
-        for (&number, log) in &store.logs {
-            let cause = store.newly_corrupt.get(&number);
-            if log.corruption().is_some() || cause.is_some_and(GroupCorruption::is_permanent) {
-                found.unrecorded.insert(number);
-            } else if log.ledger.has_missing() || log.ledger.is_uncertain() {
-                found.broken.insert(number);
-            }
-        }
-        found.unusable.extend(&found.unrecorded);
-        found.broken.extend(&found.unusable);
-        found.unrecorded.retain(|n| store.logs.get(n).is_some_and(|log| !log.is_marked_corrupt()));
-        found
-    }
-
-    /// Returns whether the group has lost any data.
-    pub(super) fn contains(&self, log: &AssessedLog) -> bool {
-        self.broken.contains(&log.number) || log.ledger.first_unusable() < log.ledger.state.next
-    }
 
     /// Describes an added group as it will be if the repair does not rebuild it.
-    pub(super) fn unchanged(&self, log: &AssessedLog) -> Option<GroupPlan> {
-        let fate = match (self.unusable.contains(&log.number), log.unproven) {
+    pub(super) fn unchanged(&self, store: &Assessment, log: &AssessedLog) -> Option<GroupPlan> {
+        let fate = match (store.is_corrupt(log), log.unproven) {
             (true, _) => GroupOutcome::Corrupt,
             (false, Some(_)) => GroupOutcome::Doubtful,
             (false, None) => GroupOutcome::Kept,
@@ -125,7 +87,7 @@ impl DamagedGroups {
             fate,
             window: (log.ledger.state.first, log.ledger.state.next),
             rebuilt: false,
-            obstacle: self.contains(log).then_some(Obstacle::NotRequested),
+            obstacle: self.damaged_groups.contains(&log.number).then_some(Obstacle::NotRequested),
             loss: None,
             trimmed: None,
             data_loss: log.ledger.state.data_loss().max(lost_vote),
@@ -133,4 +95,20 @@ impl DamagedGroups {
             replaced_from: None,
         })
     }
+}
+
+fn damaged_groups(store: &Assessment, report: &VerifyReport) -> BTreeSet<GroupNumber> {
+    let errors = report.findings.iter().filter(|finding| finding.severity == Severity::Error);
+    let beyond_payloads = errors.filter(|finding| !finding.code.is_faulty_entry());
+    let named = beyond_payloads.flat_map(|finding| &finding.numbers).copied();
+    let has_unusable = |log: &AssessedLog| log.ledger.first_unusable() < log.ledger.state.next;
+    let damaged = store.logs.values().filter(|log| store.is_broken(log) || has_unusable(log));
+    damaged.map(|log| log.number).chain(named).collect()
+}
+
+/// Returns whether the next open will record `log` as corrupt for the first time.
+fn has_unrecorded_corruption(store: &Assessment, log: &AssessedLog) -> bool {
+    let cause = store.newly_corrupt.get(&log.number);
+    let is_permanent = cause.is_some_and(GroupCorruption::is_permanent);
+    (is_permanent || log.corruption().is_some()) && !log.is_marked_corrupt()
 }

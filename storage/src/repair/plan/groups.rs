@@ -29,7 +29,6 @@ impl Planner<'_> {
         replica: Option<(&dyn Fs, &Assessment)>,
     ) -> Result<Vec<LogPlan>, RepairError> {
         let store = self.selected.store;
-        let damaged = &self.diagnosis.groups;
         let theirs = replica.iter().flat_map(|&(fs, store)| {
             store.logs.values().map(move |log| (log.key, LogSource::new(fs, store, log)))
         });
@@ -39,7 +38,7 @@ impl Planner<'_> {
         let mut restored = Vec::new();
         let mut pairs = Vec::new();
         let mut count = 0_u64;
-        for log in logs.filter(|log| damaged.contains(log)) {
+        for log in logs.filter(|log| self.diagnosis.damaged_groups.contains(&log.number)) {
             let pair = (LogSource { log, ..self.selected }, by_key.get(&log.key).copied());
             count = count.saturating_add(fingerprints::count(pair));
             if count > FINGERPRINTS_MAX {
@@ -54,8 +53,8 @@ impl Planner<'_> {
 
     fn may_rebuild(&self, number: GroupNumber, drops_entries: bool) -> bool {
         let at = self.report.groups.partition_point(|group| group.number < number);
-        self.repair_options.replica.is_some()
-            || (self.may_cut)(&self.report.groups[at], drops_entries)
+        self.request.repair_options.replica.is_some()
+            || (self.request.may_cut)(&self.report.groups[at], drops_entries)
     }
 
     /// Plans groups with one pass that compares their entries, and one that measures them.

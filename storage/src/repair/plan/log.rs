@@ -81,16 +81,12 @@ impl LogPlan {
     pub(super) fn steps(&self) -> impl Iterator<Item = Step> {
         let runs = self.sources.chunk_by(|a, b| a.theirs == b.theirs).filter(|run| run[0].theirs);
         let fetches = runs.map(|run| Step::Fetch(run[0].first, run[run.len() - 1].last));
-        let own = [
-            self.key.map(Step::RebuildGroup),
-            self.rewind_step.clone(),
-            self.snapshot_step.clone(),
-        ];
-        own.into_iter().flatten().chain(fetches)
+        let changes = self.rewind_step.iter().chain(&self.snapshot_step).cloned();
+        self.key.map(Step::RebuildGroup).into_iter().chain(changes).chain(fetches)
     }
 
     /// Returns the first and last index of the entries to write.
-    pub(super) fn written(&self) -> Option<(Index, Index)> {
+    pub(crate) fn written(&self) -> Option<(Index, Index)> {
         Some((self.sources.first()?.first, self.sources.last()?.last))
     }
 
@@ -153,7 +149,7 @@ pub(super) struct LogPlanner<'a> {
     pub(super) report: &'a VerifyReport,
     /// The newest segment was truncated externally.
     pub(super) is_truncated: bool,
-    /// See [`PlanMode::peer_slots`](super::PlanMode::peer_slots).
+    /// See [`RepairRequest::peer_slots`](crate::repair::RepairRequest::peer_slots).
     pub(super) peer_slots: Option<&'a [(u64, Bytes)]>,
 }
 
@@ -239,13 +235,10 @@ impl LogPlanner<'_> {
     /// Keeps the usable local entries, and copies the others from the replica.
     fn plan_direct(&self) -> Planned {
         let mut log = Cow::Borrowed(self.ours.log);
-        let mut staged_end = None;
-        if self.peer_slots.is_some()
-            && let Some(staged) = self.theirs
-        {
-            // In a repair from peers, the replica holds the entries that the node has staged.
-            accept(&mut log.to_mut().ledger, &staged.log.ledger);
-            staged_end = Some(staged.log.ledger.state.next);
+        // In a repair from peers, the replica holds the entries that the node has staged.
+        let staged = self.theirs.filter(|_| self.peer_slots.is_some()).map(|it| &it.log.ledger);
+        if let Some(staged) = staged {
+            accept(&mut log.to_mut().ledger, staged);
         }
         let start = self.theirs.map(|it| (it.log.ledger.state.first, it.log.ledger.state.prev));
         if start == Some((1, None)) && log.ledger.lacks_entry_zero() {
@@ -255,7 +248,7 @@ impl LogPlanner<'_> {
         let rewind_step = self.rewind(&mut log);
         let Ledger { state, is_end_lost, .. } = &log.ledger;
         let committed_end = if *is_end_lost { 0 } else { state.first_uncommitted() };
-        let mut end = state.next.max(staged_end.unwrap_or(committed_end));
+        let mut end = state.next.max(staged.map_or(committed_end, |staged| staged.state.next));
         let mut merged = self.with_log(&log).merge(end)?;
         if let Some(Step::Rewind(first, last, _)) = rewind_step {
             (merged.unproven, merged.end) = (Some(first), last + 1);
@@ -294,12 +287,9 @@ impl LogPlanner<'_> {
         let ledger = &self.ours.log.ledger;
         let Some(theirs) = self.theirs else {
             let end = ledger.first_unusable();
-            let mut merged = MergedEntries { end, ..MergedEntries::default() };
-            if self.peer_slots.is_some() && ledger.is_end_lost {
-                // The peers have supplied nothing that shows where the log ended.
-                merged.unproven = Some(end);
-            }
-            return Ok(merged);
+            // The peers have supplied nothing that shows where the log ended.
+            let unproven = (self.peer_slots.is_some() && ledger.is_end_lost).then_some(end);
+            return Ok(MergedEntries { end, unproven, ..MergedEntries::default() });
         };
         let mut merged = self.pair(theirs).merge(end)?;
         if self.peer_slots.is_some() {
@@ -411,8 +401,7 @@ impl LogPlanner<'_> {
     /// Plans a log that is known to have had entries up to, but excluding, the index `end`.
     fn plan_up_to(&self, end: Index, merged: MergedEntries) -> Planned {
         let log = self.ours.log;
-        let ledger = &self.ours.log.ledger;
-        let first_unusable = ledger.first_unusable();
+        let ledger = &log.ledger;
         let next = self.next_index(&merged)?;
         let first = ledger.state.first;
         let mut plan = self.empty_plan();
@@ -433,8 +422,8 @@ impl LogPlanner<'_> {
         }
         plan.differing_entries = merged.differing_entries;
         plan.unproven = log.unproven.into_iter().chain(merged.unproven).min();
-        let intact =
-            first_unusable.checked_sub(1).map(|last| Source { first, last, theirs: false });
+        let last_intact = ledger.first_unusable().checked_sub(1);
+        let intact = last_intact.map(|last| Source { first, last, theirs: false });
         let sources = intact.into_iter().chain(merged.sources).filter(|source| source.first < next);
         let sources = sources.map(|source| Source { last: source.last.min(next - 1), ..source });
         plan.sources = sources.filter(|source| source.first <= source.last).collect();
@@ -523,17 +512,13 @@ impl LogPlanner<'_> {
             plan.vows_doubtful |= ours.ledger.id(last.index) == Some(last);
         }
         let dropped = plan.loss.map(|loss| loss.first);
-        let mut all = vec![state.maybe_lost, dropped, plan.unproven];
         let may_be_unrecorded = ours.is_stateless()
             || (self.peer_slots.is_none() && (plan.vows_doubtful || plan.slots_doubtful));
-        if may_be_unrecorded {
-            // A lost State may have recorded an earlier `maybe_lost`.
-            all.push(Some(hs.commit.saturating_add(1)));
-        }
-        if self.has_unreported_stale_slots() {
-            // No entry need be missing, but the application must learn that a slot may be stale.
-            all.push(Some(state.next));
-        }
+        // A lost State may have recorded an earlier `maybe_lost`.
+        let unrecorded = may_be_unrecorded.then_some(hs.commit.saturating_add(1));
+        // No entry need be missing, but the application must learn that a slot may be stale.
+        let stale = self.has_unreported_stale_slots().then_some(state.next);
+        let all = [state.maybe_lost, dropped, plan.unproven, unrecorded, stale];
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(state.first));
         if plan.slots_doubtful && ours.key.is_some() && has_only_ordered_state(state) {
             // Its application could not tell `maybe_lost` alone from the torn tail of a power cut.

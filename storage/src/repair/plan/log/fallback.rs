@@ -26,7 +26,8 @@ use crate::{
 impl LogPlanner<'_> {
     /// Returns `own`, or a better plan that continues the replica's snapshot.
     pub(super) fn fall_back(&self, own: LogPlan) -> Planned {
-        let Some(theirs) = self.offline_replica() else { return Ok(own) };
+        let is_needed = own.lacks_base() || own.loss.is_some();
+        let Some(theirs) = self.offline_replica().filter(|_| is_needed) else { return Ok(own) };
         let Some(base) = base_of(theirs)? else { return self.plan_without_snapshot(own, theirs) };
         let first = self.ours.log.ledger.state.first;
         let start = base.id().map_or(theirs.log.ledger.state.first, |id| id.index + 1);
@@ -206,11 +207,11 @@ fn is_same_write(ours: &Ledger, theirs: &Ledger, index: Index) -> bool {
 /// Returns the newest state from which the replica's log can be replayed.
 fn base_of(theirs: LogSource<'_>) -> Result<Option<Base>> {
     let ledger = &theirs.log.ledger;
-    let mut files = Vec::new();
-    if let Some(mark) = ledger.state.mark {
-        files.extend(theirs.intact_snapshot(mark.id)?.map(|_| mark.id));
-    }
-    Ok(ledger.start(ledger.state.first).bases(&files).first().copied())
+    let intact = match ledger.state.mark {
+        Some(mark) => theirs.intact_snapshot(mark.id)?.map(|_| mark.id),
+        None => None,
+    };
+    Ok(ledger.start(ledger.state.first).bases(intact.as_slice()).first().copied())
 }
 
 /// Checks that the snapshot `id` is not of an earlier term than a committed entry that it covers.

@@ -39,11 +39,10 @@ impl LogPlanner<'_> {
         for (&key, slot) in current.iter() {
             if slot.class == Class::Promise || key == RECOVERY_SLOT {
                 slots.insert(key, slot.clone());
-                continue;
+            } else if let Some(before) = earlier.get(&key) {
+                before.decode(codec, log_id, key).ok()?;
+                slots.insert(key, before.clone());
             }
-            let before = earlier.get(&key);
-            before.map(|it| it.decode(codec, log_id, key)).transpose().ok()?;
-            before.into_iter().for_each(|slot| slots.insert(key, slot.clone()));
         }
         Some(slots)
     }

@@ -24,8 +24,8 @@ impl LogPlanner<'_> {
         self.choose_mark(plan)?;
         let LogState { next, mark, .. } = plan.state;
         for file in self.snapshots() {
-            if file.sound && !self.is_truncated(file.id) && !is_past_log(file.id.index, next, mark)
-            {
+            let is_dropped = self.is_truncated(file.id) || is_past_log(file.id.index, next, mark);
+            if file.sound && !is_dropped {
                 plan.usable_snapshots.push(file.clone());
             } else {
                 plan.unusable_snapshots.push(file.name.clone());
@@ -122,17 +122,16 @@ impl LogPlanner<'_> {
         }
     }
 
-    /// Returns whether the damage may have destroyed a mark, and no other log can help.
-    pub(super) fn is_alone_and_may_lack_mark(&self) -> bool {
-        let is_alone = self.theirs.is_none() && self.peer_slots.is_none();
-        let may_lack_mark = self.is_cut_short() || self.ours.log.slots_doubtful;
-        is_alone && may_lack_mark && !self.repair_options.is_manual_edit()
-    }
-
-    /// Returns `own`, unless it cannot rebuild the state of a snapshot whose mark may be lost.
-    /// The later entries are dropped unless they are shown to continue that snapshot.
+    /// Returns `own`, unless it cannot rebuild the state of a snapshot whose mark may be lost, and
+    /// no other log can help. The later entries are dropped unless they are shown to continue that
+    /// snapshot.
     pub(super) fn offer_local_snapshot(&self, own: LogPlan) -> Planned {
         let ours = self.ours.log;
+        let has_other_log = self.theirs.is_some() || self.peer_slots.is_some();
+        let may_lack_mark = self.is_cut_short() || ours.slots_doubtful;
+        if has_other_log || !may_lack_mark || self.repair_options.is_manual_edit() {
+            return Ok(own);
+        }
         let is_better = |id: &EntryId| {
             let LogState { first, next, mark, maybe_lost, .. } = own.state;
             // A snapshot is certain, unlike the entries of a log that was cut back to the same end.
@@ -202,13 +201,10 @@ impl LogPlanner<'_> {
     /// Refuses to truncate after `last` if the state as of that entry cannot be rebuilt.
     pub(super) fn check_reachable(&self, last: Index) -> Result<(), Refusal> {
         let state = &self.ours.log.ledger.state;
-        let first =
-            self.repair_options.keep_from.map_or(state.first, |first| first.max(state.first));
+        let first = self.repair_options.keep_from.unwrap_or(0).max(state.first);
         let oldest = self.bases(first).pop().map(Base::id);
-        let earliest = match state.mark.and_then(|mark| oldest.unwrap_or(Some(mark.id))) {
-            Some(id) => id.index,
-            None => state.first.saturating_sub(1),
-        };
+        let snapshot = state.mark.and_then(|mark| oldest.unwrap_or(Some(mark.id)));
+        let earliest = snapshot.map_or(state.first.saturating_sub(1), |id| id.index);
         if last >= earliest {
             return Ok(());
         }

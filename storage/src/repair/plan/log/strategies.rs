@@ -45,17 +45,11 @@ impl LogPlanner<'_> {
     /// Applies the improvements of `scope` and of [`Scope::Any`] in turn. Each returns the given
     /// plan unless it finds one that loses less.
     pub(super) fn improve(&self, scope: Scope, mut plan: LogPlan) -> Planned {
-        if plan.lacks_base() || plan.loss.is_some() {
-            // Start where the replica starts.
-            plan = self.fall_back(plan)?;
-        }
-        if plan.loss.is_some() {
-            plan = self.repeat_trim_of_backup(plan)?;
-        }
-        if scope == Scope::Selected && plan.loss.is_some() {
+        // Start where the replica starts.
+        plan = self.fall_back(plan)?;
+        plan = self.repeat_trim_of_backup(plan)?;
+        if scope == Scope::Selected {
             plan = self.offer_lost_trim(plan)?;
-        }
-        if scope == Scope::Selected && self.is_alone_and_may_lack_mark() {
             plan = self.offer_local_snapshot(plan)?;
         }
         Ok(plan)

@@ -28,9 +28,8 @@ impl LogPlanner<'_> {
     pub(in crate::repair::plan) fn first_after_damage(&self) -> Option<Index> {
         let ledger = &self.ours.log.ledger;
         let damaged = ledger.certain_ranges(0).filter(|range| !range.is_intact());
-        let last = self
-            .last_released()
-            .or(damaged.last().map(|it| it.last).filter(|_| !ledger.is_end_lost))?;
+        let last_damaged = damaged.last().map(|it| it.last).filter(|_| !ledger.is_end_lost);
+        let last = self.last_released().or(last_damaged)?;
         let is_possible = |first| !self.report.is_raft_node() && self.last_trimmed(first).is_ok();
         (last + 1..=last.saturating_add(2)).find(|&first| is_possible(first))
     }
@@ -57,10 +56,9 @@ impl LogPlanner<'_> {
         if from <= first || from > next {
             return Err(not_in_log(from, first, next));
         }
-        let needed = mark.filter(|it| leaves_gap(it.id, from) && !self.trims_without_snapshot());
-        let needed =
-            needed.filter(|_| self.last_released().is_none() || self.report.is_raft_node());
-        if let Some(last) = needed.map(|mark| mark.id.index) {
+        let may_be_trimmed = self.last_released().is_some() && !self.report.is_raft_node();
+        let needed = mark.filter(|_| !may_be_trimmed && !self.trims_without_snapshot());
+        if let Some(last) = needed.filter(|it| leaves_gap(it.id, from)).map(|it| it.id.index) {
             return Err(Refusal::Hopeless(format!(
                 "the newest snapshot ends with entry {last}: later entries are still needed"
             )));
