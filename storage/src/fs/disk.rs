@@ -168,10 +168,8 @@ impl Fs for DiskFs {
 
     fn make_dirs(&self) -> io::Result<()> {
         let path = &*self.dirs().path;
-        let missing: Vec<&Path> = path
-            .ancestors()
-            .take_while(|path| !path.as_os_str().is_empty() && !path.exists())
-            .collect();
+        let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+        let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
         for path in missing.iter().rev() {
             match fs::DirBuilder::new().mode(0o700).create(path) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}

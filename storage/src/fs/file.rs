@@ -15,6 +15,7 @@ use super::Fs;
 
 /// An open file. All I/O is positioned, and any thread may call any method.
 #[expect(clippy::len_without_is_empty, reason = "no caller needs `is_empty`")]
+#[expect(unused_variables, reason = "the documentation shows the names that the defaults ignore")]
 pub trait File: Send + Sync + fmt::Debug {
     /// Reads at `offset`. The read is short only at the end of the file. Retries on `EINTR`.
     ///
@@ -24,9 +25,7 @@ pub trait File: Send + Sync + fmt::Debug {
 
     /// Starts to read a range into the page cache, without waiting. This is only a hint, and fails
     /// silently. Does nothing by default.
-    fn read_ahead(&self, offset: u64, len: u64) {
-        let _ = (offset, len);
-    }
+    fn read_ahead(&self, offset: u64, len: u64) {}
 
     /// Drops the file's clean pages from the page cache. This is only a hint, and fails silently.
     /// Does nothing by default.
@@ -46,11 +45,8 @@ pub trait File: Send + Sync + fmt::Debug {
     /// # Errors
     /// As [`File::write_at`].
     fn write_pieces_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
-        let mut all = Vec::with_capacity(pieces.iter().map(|piece| piece.len()).sum());
-        for piece in pieces.iter() {
-            all.extend_from_slice(piece);
-        }
-        self.write_at(&all, offset)
+        let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &**piece).collect();
+        self.write_at(&pieces.concat(), offset)
     }
 
     /// Makes all previous `write_at` and `allocate` calls durable, including the file length, like
@@ -65,9 +61,7 @@ pub trait File: Send + Sync + fmt::Debug {
     /// Starts writeback of a range without waiting, so that a later [`File::sync`] has less to do.
     /// This is only a hint. It fails silently and must not consume a writeback error that `sync`
     /// would report. Does nothing by default.
-    fn write_back(&self, offset: u64, len: u64) {
-        let _ = (offset, len);
-    }
+    fn write_back(&self, offset: u64, len: u64) {}
 
     /// Like [`File::write_back`], but waits until the device has accepted the range, so that the
     /// caller cannot fill the device's queue. Nothing may rely on this for durability. It may
@@ -100,7 +94,6 @@ pub trait File: Send + Sync + fmt::Debug {
     /// # Errors
     /// `Unsupported` by default; any file system error.
     fn truncate(&self, len: u64) -> io::Result<()> {
-        let _ = len;
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -119,7 +112,6 @@ pub trait File: Send + Sync + fmt::Debug {
     /// # Errors
     /// `Unsupported` by default; any device error.
     fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let _ = (buf, offset);
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -129,7 +121,6 @@ pub trait File: Send + Sync + fmt::Debug {
     /// # Errors
     /// `Unsupported` by default; any device error.
     fn read_sectors(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let _ = (buf, offset);
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -204,9 +195,7 @@ pub trait File: Send + Sync + fmt::Debug {
     /// Declares the file read-only, which lets the backend close its descriptor and reopen it as
     /// `name` in `dir` on demand. The caller must not depend on any unsynced data. A write or
     /// [`File::hold`] cancels this. Does nothing by default.
-    fn rest(&self, dir: Dir, name: &str) {
-        let _ = (dir, name);
-    }
+    fn rest(&self, dir: Dir, name: &str) {}
 
     /// Cancels [`File::rest`] and keeps the file open, so that it stays readable after it is
     /// renamed or unlinked. This is unrelated to `Groups::hold`, which defers deletions.

@@ -2,7 +2,10 @@
 //! unchanged, or refuses because it is read-only.
 
 /// Expands each name to a method that calls the same method of the field before the colon. The types
-/// in the signatures must be in scope.
+/// in the signatures must be in scope. A method that few wrappers forward is given by its signature.
+///
+/// The name `directory` stands for all methods of `Fs` that take no file name, except
+/// `staging_role`.
 macro_rules! forward {
     ($to:ident: $($method:ident),* $(,)?) => { $(forward!(@$method $to);)* };
     ($to:ident.$method:ident($($name:ident: $type:ty),*) $(-> $output:ty)?) => {
@@ -10,45 +13,36 @@ macro_rules! forward {
             self.$to.$method($($name),*)
         }
     };
+    (@directory $to:ident) => {
+        forward!($to: root, make_dirs, list, sync_dir, lock, lock_holder, free_space, random, now);
+        forward!($to.wait(pause: Duration));
+        forward!($to.is_part() -> bool);
+        forward!($to.check_sync(weak: bool) -> io::Result<()>);
+        forward!($to.lock_state() -> LockState);
+        forward!($to.pin() -> io::Result<Box<dyn Any + Send + Sync>>);
+        forward!($to.is_pinned() -> bool);
+        forward!($to.close_idle());
+        forward!($to.is_out_of_inodes() -> bool);
+        forward!($to.free_space_in(dir: Dir) -> io::Result<u64>);
+        forward!($to.rename_space() -> u64);
+        forward!($to.has_reflinks() -> bool);
+        forward!($to.block() -> u64);
+    };
     (@root $to:ident) => { forward!($to.root() -> &Path); };
     (@free_space $to:ident) => { forward!($to.free_space() -> io::Result<u64>); };
     (@random $to:ident) => { forward!($to.random() -> io::Result<u64>); };
     (@now $to:ident) => { forward!($to.now() -> Duration); };
-    (@bypass_cache $to:ident) => { forward!($to.bypass_cache() -> bool); };
-    (@wait $to:ident) => { forward!($to.wait(pause: Duration)); };
-    (@read_ahead $to:ident) => { forward!($to.read_ahead(offset: u64, len: u64)); };
-    (@allocated $to:ident) => { forward!($to.allocated() -> io::Result<u64>); };
-    (@inode $to:ident) => { forward!($to.inode() -> io::Result<Option<(u64, u64)>>); };
     (@write_at $to:ident) => {
         forward!($to.write_at(buf: &[u8], offset: u64) -> io::Result<usize>);
     };
     (@sync $to:ident) => { forward!($to.sync() -> io::Result<()>); };
     (@len $to:ident) => { forward!($to.len() -> io::Result<u64>); };
     (@allocate $to:ident) => { forward!($to.allocate(len: u64) -> io::Result<()>); };
-    (@rest $to:ident) => { forward!($to.rest(dir: Dir, name: &str)); };
-    (@hold $to:ident) => { forward!($to.hold() -> io::Result<()>); };
-    (@is_part $to:ident) => { forward!($to.is_part() -> bool); };
     (@make_dirs $to:ident) => { forward!($to.make_dirs() -> io::Result<()>); };
     (@list $to:ident) => { forward!($to.list(dir: Dir) -> io::Result<Vec<DirEntry>>); };
-    (@link $to:ident) => {
-        forward!($to.link(from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>);
-    };
     (@sync_dir $to:ident) => { forward!($to.sync_dir(dir: Dir) -> io::Result<()>); };
-    (@check_sync $to:ident) => { forward!($to.check_sync(weak: bool) -> io::Result<()>); };
     (@lock $to:ident) => { forward!($to.lock() -> io::Result<Box<dyn Any + Send + Sync>>); };
-    (@pin $to:ident) => { forward!($to.pin() -> io::Result<Box<dyn Any + Send + Sync>>); };
-    (@is_pinned $to:ident) => { forward!($to.is_pinned() -> bool); };
     (@lock_holder $to:ident) => { forward!($to.lock_holder() -> Option<String>); };
-    (@lock_state $to:ident) => { forward!($to.lock_state() -> LockState); };
-    (@close_idle $to:ident) => { forward!($to.close_idle()); };
-    (@is_out_of_inodes $to:ident) => { forward!($to.is_out_of_inodes() -> bool); };
-    (@free_space_in $to:ident) => { forward!($to.free_space_in(dir: Dir) -> io::Result<u64>); };
-    (@rename_space $to:ident) => { forward!($to.rename_space() -> u64); };
-    (@has_reflinks $to:ident) => { forward!($to.has_reflinks() -> bool); };
-    (@block $to:ident) => { forward!($to.block() -> u64); };
-    (@create $to:ident) => {
-        forward!($to.create(dir: Dir, name: &str) -> io::Result<Arc<dyn File>>);
-    };
     (@rename $to:ident) => {
         forward!($to.rename(from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>);
     };

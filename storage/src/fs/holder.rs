@@ -30,21 +30,15 @@ pub(super) fn read(read_start: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> O
 /// 12 on host, since 2023-11-14 22:13:20 UTC`. Unrecognized text is returned unchanged.
 #[must_use]
 pub fn format_lock_holder(text: &str) -> String {
-    match parse(text) {
-        Some(holder) => {
-            format!("process {} on {}, since {}", holder.pid, holder.host, date(holder.since))
-        }
-        None => text.to_owned(),
-    }
+    let Some(LockHolder { pid, host, since }) = parse(text) else { return text.to_owned() };
+    format!("process {pid} on {host}, since {}", date(since))
 }
 
 /// Formats a Unix time as a UTC date.
 fn date(seconds: u64) -> String {
-    let days = seconds / 86_400;
-    let second = seconds % 86_400;
     // Years start in March here, so that a leap day is the last day of its year. 400 years have
     // 146,097 days, and there are 719,468 days from 1 March of year 0 to the Unix epoch.
-    let days = days + 719_468;
+    let days = seconds / 86_400 + 719_468;
     let era = days / 146_097;
     let day = days % 146_097;
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
@@ -53,9 +47,9 @@ fn date(seconds: u64) -> String {
     let day = day - (153 * month + 2) / 5 + 1;
     let (month, next) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
     let year = era * 400 + year + next;
-    let hour = second / 3600;
-    let minute = second / 60 % 60;
-    let second = second % 60;
+    let hour = seconds / 3600 % 24;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 

@@ -191,6 +191,7 @@ pub enum Access {
 ///
 /// Changes to directory entries are visible immediately, but *durable* only after [`Fs::sync_dir`]
 /// of each directory involved.
+#[expect(unused_variables, reason = "the documentation shows the names that the defaults ignore")]
 pub trait Fs: Send + Sync + fmt::Debug {
     /// Returns the path of the root directory, for messages.
     fn root(&self) -> &Path;
@@ -253,7 +254,6 @@ pub trait Fs: Send + Sync + fmt::Debug {
     /// # Errors
     /// `AlreadyExists`, `Unsupported` if there are no hard links, or any file system error.
     fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
-        let _ = (from, to);
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -276,7 +276,6 @@ pub trait Fs: Send + Sync + fmt::Debug {
     /// `Unsupported` if syncs cannot flush the cache and `weak` is false. Every sync then fails in
     /// the same way.
     fn check_sync(&self, weak: bool) -> io::Result<()> {
-        let _ = weak;
         Ok(())
     }
 
@@ -333,7 +332,6 @@ pub trait Fs: Send + Sync + fmt::Debug {
     /// # Errors
     /// Any file system error.
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
-        let _ = dir;
         self.free_space()
     }
 

@@ -157,36 +157,24 @@ impl RereadFile {
             failed.extend(read_around(&*self.file, part_of(buf, offset, &part), part.start)?);
         }
         for _ in 1..FAILURES_MAX {
-            failed = self.retry(failed, buf, offset)?;
+            if failed.is_empty() {
+                break;
+            }
+            if self.retries.pause_count.fetch_add(1, Relaxed) >= PAUSES_MAX {
+                return Err(self.retries.give_up(failed.swap_remove(0).source));
+            }
+            self.file.wait(RETRY_PAUSE);
+            for FailedRead { range, .. } in std::mem::take(&mut failed) {
+                // This tries the page cache too, which may hold the last good copy.
+                let read = read_full(&*self.file, part_of(buf, offset, &range), range.start);
+                failed.extend(failure_of(read, range)?);
+            }
         }
         self.mark_lost(failed);
         for lost in self.lost.ranges_in(&range) {
             part_of(buf, offset, &lost).fill(LOST);
         }
         Ok(part_of(buf, offset, &range).len())
-    }
-
-    /// Reads the `failed` ranges into `buf` after a pause, and returns those that fail again.
-    fn retry(
-        &self,
-        mut failed: Vec<FailedRead>,
-        buf: &mut [u8],
-        offset: u64,
-    ) -> io::Result<Vec<FailedRead>> {
-        if failed.is_empty() {
-            return Ok(failed);
-        }
-        if self.retries.pause_count.fetch_add(1, Relaxed) >= PAUSES_MAX {
-            return Err(self.retries.give_up(failed.swap_remove(0).source));
-        }
-        self.file.wait(RETRY_PAUSE);
-        let mut again = Vec::new();
-        for FailedRead { range, .. } in failed {
-            // This tries the page cache too, which may hold the last good copy.
-            let read = read_full(&*self.file, part_of(buf, offset, &range), range.start);
-            again.extend(failure_of(read, range)?);
-        }
-        Ok(again)
     }
 
     fn mark_lost(&self, failed: Vec<FailedRead>) {
@@ -207,10 +195,9 @@ impl File for RereadFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let range = offset..offset.saturating_add(buf.len() as u64);
         if self.lost.ranges_in(&range).is_empty() {
+            let may_retry = || self.retries.pause_count.load(Relaxed) < PAUSES_MAX;
             match read_full(&*self.file, buf, offset) {
-                Err(e)
-                    if is_unreadable(&e) && self.retries.pause_count.load(Relaxed) < PAUSES_MAX => {
-                }
+                Err(e) if is_unreadable(&e) && may_retry() => {}
                 read => return read.map_err(|e| self.retries.give_up(e)),
             }
         }
@@ -236,10 +223,14 @@ impl File for RereadFile {
         if self.lost.is_empty() { self.file.is_sole() } else { Ok(false) }
     }
 
-    forward! {
-        file: bypass_cache, wait, read_ahead, allocated, inode, write_at, sync, len, allocate,
-        rest, hold,
-    }
+    forward! { file: write_at, sync, len, allocate }
+    forward!(file.bypass_cache() -> bool);
+    forward!(file.wait(pause: Duration));
+    forward!(file.read_ahead(offset: u64, len: u64));
+    forward!(file.allocated() -> io::Result<u64>);
+    forward!(file.inode() -> io::Result<Option<(u64, u64)>>);
+    forward!(file.rest(dir: Dir, name: &str));
+    forward!(file.hold() -> io::Result<()>);
 }
 
 impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Reread<P> {
@@ -270,11 +261,8 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Reread<P> {
         self.fs.unlink(dir, name)
     }
 
-    forward! {
-        fs: root, is_part, make_dirs, list, link, sync_dir, check_sync, lock, pin, is_pinned,
-        lock_holder, lock_state, close_idle, free_space, is_out_of_inodes, free_space_in,
-        rename_space, has_reflinks, block, random, now, wait,
-    }
+    forward! { fs: directory }
+    forward!(fs.link(from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>);
 }
 
 #[cfg(test)]

@@ -47,9 +47,7 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Uncached<P> {
         Ok(file)
     }
 
-    forward! {
-        fs: root, is_part, make_dirs, list, create, rename, link, unlink, sync_dir, check_sync,
-        lock, lock_holder, lock_state, pin, is_pinned, close_idle, free_space, is_out_of_inodes,
-        free_space_in, rename_space, has_reflinks, block, random, now, wait,
-    }
+    forward! { fs: directory, rename, unlink }
+    forward!(fs.create(dir: Dir, name: &str) -> io::Result<Arc<dyn File>>);
+    forward!(fs.link(from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>);
 }

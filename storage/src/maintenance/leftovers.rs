@@ -98,11 +98,7 @@ impl Fs for Leftovers {
         self.assign(to, || self.fs.link(from, to))
     }
 
-    forward! {
-        fs: root, is_part, make_dirs, list, open, rename_space, has_reflinks, sync_dir, check_sync,
-        lock, lock_holder, lock_state, pin, is_pinned, close_idle, free_space, free_space_in,
-        is_out_of_inodes, block, random, now, wait,
-    }
+    forward! { fs: directory, open }
 }
 
 #[cfg(test)]

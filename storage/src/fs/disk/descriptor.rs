@@ -6,8 +6,9 @@
 //! print before the new descriptor has been moved.
 
 use std::{
+    fs::File,
     io::{stderr, stdin, stdout},
-    os::fd::{AsFd, AsRawFd, IntoRawFd, OwnedFd, RawFd},
+    os::fd::{AsFd, AsRawFd, IntoRawFd, RawFd},
 };
 
 use rustix::{
@@ -16,20 +17,18 @@ use rustix::{
     path::Arg,
 };
 
+use super::FILE_MODE;
+
 /// The lowest descriptor that is not a standard stream.
 const FIRST: RawFd = 3;
 
-/// Like `openat`, but never returns the descriptors 0 to 2.
-pub(super) fn open_at(
-    dir: impl AsFd,
-    path: impl Arg,
-    flags: OFlags,
-    mode: Mode,
-) -> Result<OwnedFd> {
+/// Like `openat`, but never returns the descriptors 0 to 2. The descriptor is closed on exec, and a
+/// new file gets [`FILE_MODE`].
+pub(super) fn open_at(dir: impl AsFd, path: impl Arg, flags: OFlags) -> Result<File> {
     occupy_closed_streams();
-    let fd = rustix::fs::openat(dir, path, flags, mode)?;
+    let fd = rustix::fs::openat(dir, path, flags | OFlags::CLOEXEC, FILE_MODE)?;
     // There may be no `/dev/null`, or another thread may just have closed a stream.
-    if fd.as_raw_fd() < FIRST { fcntl_dupfd_cloexec(&fd, FIRST) } else { Ok(fd) }
+    Ok(if fd.as_raw_fd() < FIRST { fcntl_dupfd_cloexec(&fd, FIRST)? } else { fd }.into())
 }
 
 fn occupy_closed_streams() {

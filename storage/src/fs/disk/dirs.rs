@@ -27,17 +27,15 @@ use std::{
 };
 
 use rustix::{
-    fs::{AtFlags, CWD, Dev, Mode, OFlags},
+    fs::{AtFlags, CWD, Dev, OFlags},
     io::Errno,
 };
 
-use super::{
-    FILE_MODE, descriptor::open_at, fork::Unshared, owner::OwnershipSource, sync::Syncs, system,
-};
+use super::{descriptor::open_at, fork::Unshared, owner::OwnershipSource, sync::Syncs, system};
 use crate::fs::{Dir, OUT_OF_INODES, lock_unpoisoned};
 
 /// Flags for opening directories.
-pub(super) const DIR_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+pub(super) const DIR_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY);
 
 /// The directories of one log.
 #[derive(Debug, Default)]
@@ -50,16 +48,10 @@ pub(super) struct Dirs {
     pub(super) locked: Arc<AtomicBool>,
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
     pub(super) pin_probe: Mutex<()>,
-    /// Indexed like [`Dir::ALL`]. The element for the root is unused.
-    subdirs: [Subdir; Dir::ALL.len()],
-}
-
-#[derive(Debug, Default)]
-struct Subdir {
-    /// The device on which the subdirectory was first seen.
-    disk: OnceLock<Dev>,
-    /// Its handle, kept while it has unsynced changes.
-    changed: Mutex<Option<Arc<File>>>,
+    /// The device on which each subdirectory was first seen, indexed like [`Dir::ALL`].
+    devices: [OnceLock<Dev>; Dir::ALL.len()],
+    /// The handle of each subdirectory that has unsynced changes, indexed in the same way.
+    changed: [Mutex<Option<Arc<File>>>; Dir::ALL.len()],
 }
 
 impl Dirs {
@@ -78,9 +70,7 @@ impl Dirs {
         if let Some(root) = self.root.get() {
             return Ok(root);
         }
-        let root = Unshared::open(|| {
-            Ok(Arc::new(open_at(CWD, &self.path, DIR_FLAGS, Mode::empty())?.into()))
-        })?;
+        let root = Unshared::open(|| Ok(Arc::new(open_at(CWD, &self.path, DIR_FLAGS)?)))?;
         Ok(self.root.get_or_init(|| Arc::new(root)))
     }
 
@@ -161,8 +151,7 @@ impl Dirs {
             Err(Errno::EXIST) => return Ok(false),
             Err(errno) => return Err(creation_error(&root, errno)),
         }
-        let new = open_at(&root, dir.name(), DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty());
-        let new = new.map(File::from).map_err(io::Error::from);
+        let new = open_at(&root, dir.name(), DIR_FLAGS | OFlags::NOFOLLOW).map_err(io::Error::from);
         let applied = new.and_then(|new| self.ownership.apply(&wanted, &root, dir.name(), &new));
         applied.inspect_err(|_| {
             // DURABILITY: no sync. The directory is empty. If it stays, the first error is
@@ -177,7 +166,7 @@ impl Dirs {
         debug_assert_ne!(dir, Dir::Root, "the root is opened only once");
         let fd = open_subdir(root, dir)?;
         let disk = rustix::fs::fstat(&fd)?.st_dev;
-        if *self.subdirs[dir as usize].disk.get_or_init(|| disk) != disk {
+        if *self.devices[dir as usize].get_or_init(|| disk) != disk {
             let message = "moved to another device while the log was open: check its mount";
             return Err(io::Error::other(format!("{}/ {message}", dir.name())));
         }
@@ -187,7 +176,7 @@ impl Dirs {
     /// Returns whether the subdirectory was previously seen on the root's device.
     fn was_on_root_device(&self, dir: Dir) -> bool {
         let disk = self.root.get().and_then(|root| rustix::fs::fstat(root.handle()).ok());
-        disk.is_some_and(|root| self.subdirs[dir as usize].disk.get() == Some(&root.st_dev))
+        disk.is_some_and(|root| self.devices[dir as usize].get() == Some(&root.st_dev))
     }
 
     /// Syncs the parent directory of `path`, which must exist. `created` is true if this process
@@ -195,7 +184,7 @@ impl Dirs {
     pub(super) fn sync_parent(&self, path: &Path, created: bool) -> io::Result<()> {
         // An absolute path would need permission to search every directory above.
         let parent = path.join("..");
-        let fd = match open_at(CWD, &parent, DIR_FLAGS, Mode::empty()) {
+        let fd = match open_at(CWD, &parent, DIR_FLAGS) {
             Err(Errno::ACCESS) if !created => {
                 // DURABILITY: skipped for lack of permission. An administrator created the log
                 // directory inside one that this user cannot read.
@@ -204,7 +193,7 @@ impl Dirs {
             }
             other => other?,
         };
-        match self.syncs.dir(&fd.into()) {
+        match self.syncs.dir(&fd) {
             // DURABILITY: skipped if the parent's file system cannot sync directories (squashfs,
             // proc). The root is then the mount point of another file system, because otherwise the
             // sync of the root itself would fail in the same way.
@@ -214,15 +203,14 @@ impl Dirs {
     }
 
     fn changed(&self, dir: Dir) -> MutexGuard<'_, Option<Arc<File>>> {
-        lock_unpoisoned(&self.subdirs[dir as usize].changed)
+        lock_unpoisoned(&self.changed[dir as usize])
     }
 }
 
 /// Creates a file in `dir` that belongs to this process's user.
 pub(super) fn create_file(dir: &File, name: &str) -> io::Result<File> {
-    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let fd = open_at(dir, name, flags, FILE_MODE);
-    fd.map(File::from).map_err(|errno| creation_error(dir, errno))
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW;
+    open_at(dir, name, flags).map_err(|errno| creation_error(dir, errno))
 }
 
 /// Tells a lack of inodes from a lack of space, which have the same error number.
@@ -242,7 +230,7 @@ pub(super) fn is_out_of_inodes(dir: &File) -> bool {
 fn open_subdir(root: &File, dir: Dir) -> io::Result<File> {
     let name = dir.name();
     let follow = if dir == Dir::Tmp { OFlags::NOFOLLOW } else { OFlags::empty() };
-    let problem = match open_at(root, name, DIR_FLAGS | follow, Mode::empty()) {
+    let problem = match open_at(root, name, DIR_FLAGS | follow) {
         // If the name itself exists, it is a dangling symlink.
         Err(Errno::NOENT) if rustix::fs::statat(root, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() => {
             "is a dangling symlink: check that its disk is mounted"
@@ -252,7 +240,7 @@ fn open_subdir(root: &File, dir: Dir) -> io::Result<File> {
         }
         Err(Errno::LOOP) => "is a symlink loop",
         Err(Errno::NOTDIR) => "is neither a directory nor a symlink to one",
-        other => return Ok(other?.into()),
+        other => return Ok(other?),
     };
     Err(io::Error::new(ErrorKind::NotADirectory, format!("{name}/ {problem}")))
 }

@@ -22,10 +22,7 @@ use std::{
     fs::{self, Metadata},
     io::{self, ErrorKind, IoSlice},
     ops::Deref,
-    os::{
-        fd::OwnedFd,
-        unix::fs::{FileExt, MetadataExt},
-    },
+    os::unix::fs::{FileExt, MetadataExt},
     sync::{
         Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -34,7 +31,7 @@ use std::{
 
 use bytes::Bytes;
 use rustix::{
-    fs::{AtFlags, FileType, Mode, OFlags},
+    fs::{AtFlags, FileType, OFlags},
     io::Errno,
 };
 
@@ -392,8 +389,8 @@ pub(super) fn open(dirs: &Dirs, dir: Dir, name: &str, access: Access) -> io::Res
         Access::Read => OFlags::RDONLY,
         Access::ReadWrite => OFlags::RDWR,
     };
-    let flags = mode | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
-    regular(open_at(dir, name, flags, Mode::empty()).map_err(nofollow_error)?)
+    let flags = mode | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
+    regular(open_at(dir, name, flags).map_err(nofollow_error)?)
 }
 
 /// Converts an error from an open with `O_NOFOLLOW` to the error that `Fs::open` documents.
@@ -406,10 +403,10 @@ pub(super) fn nofollow_error(errno: Errno) -> io::Error {
     }
 }
 
-/// Fails unless `fd` is a regular file.
-pub(super) fn regular(fd: OwnedFd) -> io::Result<fs::File> {
-    only_regular(FileType::from_raw_mode(rustix::fs::fstat(&fd)?.st_mode))?;
-    Ok(fd.into())
+/// Fails unless `file` is a regular file.
+pub(super) fn regular(file: fs::File) -> io::Result<fs::File> {
+    only_regular(FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode))?;
+    Ok(file)
 }
 
 fn only_regular(kind: FileType) -> io::Result<()> {

@@ -25,10 +25,7 @@ use std::{
 // `flock` also excludes a second handle in the same process. The methods are called by path,
 // because std has methods with the same names.
 use fs2::FileExt as Flock;
-use rustix::{
-    fs::{Mode, OFlags},
-    io::Errno,
-};
+use rustix::{fs::OFlags, io::Errno};
 
 use super::{
     descriptor::open_at,
@@ -106,14 +103,13 @@ impl Drop for DirLock {
 /// the file was restored from a backup without write permission.
 fn open_lock(dirs: &Dirs) -> io::Result<fs::File> {
     let root = &dirs.get(Dir::Root)?;
-    let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    let open = |access| open_at(root, LOCK, flags | access, Mode::empty());
+    let open = |access| open_at(root, LOCK, access | OFlags::NOFOLLOW | OFlags::NONBLOCK);
     let existing = || {
-        let fd = match open(OFlags::RDWR) {
+        let file = match open(OFlags::RDWR) {
             Err(errno @ (Errno::ROFS | Errno::ACCESS)) => open(OFlags::RDONLY).map_err(|_| errno),
             other => other,
         };
-        fd.map_err(nofollow_error).and_then(regular)
+        file.map_err(nofollow_error).and_then(regular)
     };
     let file = match existing() {
         Err(error) if error.kind() == ErrorKind::NotFound => match dirs.create(root, LOCK) {

@@ -143,9 +143,9 @@ impl OwnershipSource {
         if !mode.intersects(Mode::RWXG) {
             return Ok(found);
         }
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let segment = open_at(root, name, flags, Mode::empty());
-        match segment.map_err(io::Error::from).and_then(|fd| GroupAccess::of(&fd.into())) {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+        let segment = open_at(root, name, flags).map_err(io::Error::from);
+        match segment.and_then(|segment| GroupAccess::of(&segment)) {
             Ok(access) => found.access = Some(access),
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(error),
             Err(error) => self.stay_private(error)?,

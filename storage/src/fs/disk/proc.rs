@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use rustix::fs::{AtFlags, statat};
+use rustix::fs::{AtFlags, major, minor, statat};
 
 /// Returns the process that holds a `flock` on `name` in `root`, according to `/proc/locks`. That
 /// table lists only this container's processes, and uses different device numbers for some file
@@ -12,9 +12,7 @@ use rustix::fs::{AtFlags, statat};
 pub(super) fn flock_holder(root: &fs::File, name: &str) -> Option<u32> {
     let stat = statat(root, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
     let table = fs::read_to_string("/proc/locks").unwrap_or_default();
-    let major = rustix::fs::major(stat.st_dev);
-    let minor = rustix::fs::minor(stat.st_dev);
-    holder_in(&table, major, minor, stat.st_ino)
+    holder_in(&table, major(stat.st_dev), minor(stat.st_dev), stat.st_ino)
 }
 
 /// Finds the `flock` holder of a file in the text of `/proc/locks`, whose lines look like `1: FLOCK

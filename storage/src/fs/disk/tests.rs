@@ -194,7 +194,7 @@ fn the_check_after_the_open_rejects_non_regular_files() {
     make_pipe(&path);
     let flags = OFlags::RDWR | OFlags::NONBLOCK;
     let fd = rustix::fs::open(&path, flags, Mode::empty()).unwrap();
-    assert_eq!(regular(fd).unwrap_err().kind(), ErrorKind::InvalidInput);
+    assert_eq!(regular(fd.into()).unwrap_err().kind(), ErrorKind::InvalidInput);
     symlink("pipe", dir.path().join("link")).unwrap();
     let errno = rustix::fs::open(dir.path().join("link"), flags | OFlags::NOFOLLOW, Mode::empty());
     assert_eq!(nofollow_error(errno.unwrap_err()).kind(), ErrorKind::InvalidInput);

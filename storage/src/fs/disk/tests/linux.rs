@@ -9,7 +9,8 @@ use super::{
 #[test]
 fn other_mounts_are_detected_and_an_unsyncable_parent_is_tolerated() {
     let (_dir, disk) = new_disk();
-    let proc = rustix::fs::open("/proc", DIR_FLAGS, Mode::empty()).unwrap().into();
+    let proc =
+        rustix::fs::open("/proc", DIR_FLAGS | OFlags::CLOEXEC, Mode::empty()).unwrap().into();
     let [root, tmp] = [Dir::Root, Dir::Tmp].map(|dir| disk.dirs().get(dir).unwrap());
     assert!(system::is_cross_mount(&tmp, &proc) && !system::is_cross_mount(&tmp, &root));
     assert_eq!(rustix::fs::fsync(&proc), Err(Errno::INVAL));
