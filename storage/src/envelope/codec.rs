@@ -24,8 +24,6 @@ use crate::{
 
 const ENVELOPE_LABEL: &str = "hardlog v1 envelope key";
 const CHECKSUM_LABEL: &str = "hardlog v1 checksum key";
-/// The number of plaintext checksums that are encrypted together.
-const BLOCKS_PER_CALL: usize = 64;
 
 /// The mode and keys of one directory, shared by all its groups. It is cheap to clone.
 ///
@@ -114,15 +112,12 @@ impl Codec {
     }
 
     #[inline]
-    pub(crate) const fn mode(&self) -> Mode {
-        match self.scheme {
-            Scheme::Plain | Scheme::Packed(_) => Mode::Plain,
-            Scheme::Compressed => Mode::Compressed,
-            Scheme::Encrypted(_) => Mode::Encrypted,
-        }
+    pub(crate) fn mode(&self) -> Mode {
+        self.encoding().mode()
     }
 
     /// Returns the encoding for new files. The current master key wraps its data key.
+    #[inline]
     pub(crate) fn encoding(&self) -> Encoding {
         match &self.scheme {
             Scheme::Plain => Encoding::Plain,
@@ -150,10 +145,9 @@ impl Codec {
             return Content { bytes: payload, is_lz4: false, plain_len, crc: 0 };
         }
         let crc = crc32fast::hash(&payload);
-        match self.compression.then(|| compress(&payload)).flatten() {
-            Some(compressed) => Content { bytes: compressed.into(), is_lz4: true, plain_len, crc },
-            None => Content { bytes: payload, is_lz4: false, plain_len, crc },
-        }
+        let compressed = self.compression.then(|| compress(&payload)).flatten();
+        let is_lz4 = compressed.is_some();
+        Content { bytes: compressed.map_or(payload, Bytes::from), is_lz4, plain_len, crc }
     }
 
     /// Builds the envelopes for entries of the log whose id is `log_id`. They share one buffer, and
@@ -197,16 +191,11 @@ impl Codec {
         };
         let mut stored: Vec<_> = entries.into_iter().map(encode).collect();
         if let Some((keys, _)) = encryption {
-            // A call costs about as much as encrypting a short entry, so pass many blocks to each.
-            for run in stored.chunks_mut(BLOCKS_PER_CALL) {
-                let mut blocks = [[0; 16]; BLOCKS_PER_CALL];
-                for (block, entry) in blocks.iter_mut().zip(&*run) {
-                    *block = entry.checksum.0;
-                }
-                keys.checksum.encrypt(&mut blocks[..run.len()]);
-                for (entry, block) in run.iter_mut().zip(blocks) {
-                    entry.checksum.0 = block;
-                }
+            // A call costs about as much as encrypting a short entry, so pass all blocks to one.
+            let mut blocks: Vec<_> = stored.iter().map(|entry| entry.checksum.0).collect();
+            keys.checksum.encrypt(&mut blocks);
+            for (entry, block) in stored.iter_mut().zip(blocks) {
+                entry.checksum.0 = block;
             }
         }
         Ok(stored)

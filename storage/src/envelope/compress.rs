@@ -90,10 +90,7 @@ fn decodes_to(block: &[u8], plain: &[u8]) -> bool {
 
 /// Appends the LZ4 block for `plain` to `out` if that saves at least `saving_min` bytes.
 fn append_if_shorter(plain: &[u8], saving_min: usize, out: &mut Vec<u8>) -> bool {
-    if plain.len() > PLAIN_LEN_MAX {
-        return false;
-    }
-    let appended = lz4::with_block(plain, |block| {
+    let append = |block: &[u8]| {
         let is_shorter = block.len() + saving_min <= plain.len();
         if is_shorter {
             debug_assert!(
@@ -105,8 +102,8 @@ fn append_if_shorter(plain: &[u8], saving_min: usize, out: &mut Vec<u8>) -> bool
             out.extend_from_slice(block);
         }
         is_shorter
-    });
-    appended == Some(true)
+    };
+    plain.len() <= PLAIN_LEN_MAX && lz4::with_block(plain, append) == Some(true)
 }
 
 /// Returns the most bytes that `stored_len` bytes may decompress to.
@@ -127,6 +124,9 @@ pub(super) fn decompress(content: &[u8]) -> Result<Vec<u8>, InvalidEnvelope> {
 }
 
 /// Replaces the contents of `out` with the `len` bytes that the LZ4 `block` must produce.
+///
+/// After an error, no part of `out` may be used, even if it matches a CRC. The decoder copies more
+/// than it needs and corrects that later, so it can leave one record in the place of another.
 pub(crate) fn decompress_block(
     block: &[u8],
     len: usize,
@@ -140,15 +140,7 @@ pub(crate) fn decompress_block(
         *out = vec![0; len];
     }
     out.resize(len, 0);
-    decompress_exact(block, out)
-}
-
-/// Fills `out` with the whole LZ4 `block`.
-///
-/// After an error, no part of `out` may be used, even if it matches a CRC. The decoder copies more
-/// than it needs and corrects that later, so it can leave one record in the place of another.
-pub(crate) fn decompress_exact(block: &[u8], out: &mut [u8]) -> Result<(), InvalidEnvelope> {
-    if lz4::decompress_into(block, out) == Some(out.len()) { Ok(()) } else { Err(InvalidEnvelope) }
+    if lz4::decompress_into(block, out) == Some(len) { Ok(()) } else { Err(InvalidEnvelope) }
 }
 
 #[cfg(feature = "compression")]

@@ -131,10 +131,7 @@ impl Mode {
     /// Returns the bytes added to a slot value or a snapshot chunk. These are never compressed, so
     /// they have an envelope only if they are encrypted.
     pub(crate) const fn slot_overhead(self) -> usize {
-        match self {
-            Self::Plain | Self::Compressed => 0,
-            Self::Encrypted => ENCRYPTED_OVERHEAD,
-        }
+        if matches!(self, Self::Encrypted) { ENCRYPTED_OVERHEAD } else { 0 }
     }
 
     const fn features(self) -> u64 {
@@ -199,6 +196,7 @@ impl Encoding {
     }
 
     /// Returns the form of the payloads.
+    #[inline]
     pub(crate) const fn mode(&self) -> Mode {
         match self {
             Self::Plain | Self::Packed => Mode::Plain,
@@ -213,10 +211,7 @@ impl Encoding {
     }
 
     pub(crate) const fn key_block(&self) -> Option<KeyBlock> {
-        match self {
-            Self::Plain | Self::Packed | Self::Compressed => None,
-            Self::Encrypted(block) => Some(*block),
-        }
+        if let Self::Encrypted(block) = self { Some(*block) } else { None }
     }
 
     /// Returns the id of the master key that wraps the data key.

@@ -26,6 +26,7 @@ impl Secret {
 }
 
 pub(super) struct BlockCipher(Infallible);
+pub(super) type Xaes = BlockCipher;
 
 impl BlockCipher {
     pub(super) fn new(key: &Secret) -> Self {
@@ -38,14 +39,6 @@ impl BlockCipher {
 
     pub(super) fn decrypt(&self, _: &mut [u8; 16]) {
         match self.0 {}
-    }
-}
-
-pub(super) struct Xaes(Infallible);
-
-impl Xaes {
-    pub(super) fn new(key: &Secret) -> Self {
-        match key.0 {}
     }
 
     pub(super) fn subkey(&self, _: &[u8; 12]) -> Subkey {

@@ -104,7 +104,7 @@ fn push_rest_of_len(out: &mut Vec<u8>, len: usize) {
 #[cfg(all(test, feature = "compression"))]
 mod tests {
     use crate::{
-        envelope::{compress::decompress_exact, compress_block, compress_part},
+        envelope::{compress_block, compress_part, decompress_block},
         fs::sim::Rng,
     };
 
@@ -119,7 +119,7 @@ mod tests {
             for mask in [0, 1, 7, 255] {
                 let input = noise(rng, len, mask);
                 let mut decoded = vec![0; len];
-                decompress_exact(&super::encode(&input), &mut decoded).unwrap();
+                decompress_block(&super::encode(&input), len, &mut decoded).unwrap();
                 assert_eq!(decoded, input);
             }
         }
@@ -132,7 +132,7 @@ mod tests {
             let input = noise(rng, period, 255).repeat(3);
             let block = super::encode(&input);
             let mut decoded = vec![0; input.len()];
-            decompress_exact(&block, &mut decoded).unwrap();
+            decompress_block(&block, input.len(), &mut decoded).unwrap();
             assert!(decoded == input);
             assert_eq!(block.len() < 2 * period, shrinks);
         }
