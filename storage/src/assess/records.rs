@@ -153,7 +153,7 @@ pub(super) fn read(
         groups: BTreeMap::from([(0, GroupContents::default())]),
         len: file.len,
         has_both_headers: file.copies == [true; 2],
-        last_whole_seq: file.first_seq(),
+        last_whole_seq: file.header.first_seq(),
         ..SegmentScan::default()
     };
     let file = &file.sealed_by(sealed).zero_extended(sealed_len);

@@ -269,8 +269,7 @@ impl<'a> Scrubber<'a> {
                     scan.skip_to(at.end(), at.header.seq);
                     Some(corrupt(at.offset, Reason::Payload))
                 }
-                Ok((ScanStep::Stop(stop), _)) if stop.at_end => break,
-                Ok((ScanStep::Stop(_), _)) => Some(corrupt(offset, Reason::BatchHead)),
+                Ok((ScanStep::Stop { .. }, _)) => Some(corrupt(offset, Reason::BatchHead)),
                 Err(e) => Some(Error::io("scrub", &segment.path, e)),
             };
             if let Some(found) = found {

@@ -248,7 +248,8 @@ impl SegmentOutline {
         let offset = if changes.is_some() { at.offset } else { BATCHES_OFFSET };
         if !std::mem::replace(&mut self.has_state, true) {
             // The last part of State is lost.
-            let state = BatchRecord::placeholder(BATCHES_OFFSET, offset, segment.first_seq());
+            let state =
+                BatchRecord::placeholder(BATCHES_OFFSET, offset, segment.header.first_seq());
             self.batches.push(state, &self.rows);
         }
         let (end, seq, marker) = (at.end(), at.header.seq, at.header.is_marker());

@@ -27,7 +27,7 @@ use crate::{
     fs::{Dir, Fs},
     layout::segment_name,
     segment::{
-        build::{BlankFile, BuiltSegment, FirstBatch, NewSegment},
+        build::{BlankFile, BuiltSegment, NewSegment},
         header::{BATCH_LEN_MAX, Predecessor, SegmentHeader},
     },
 };
@@ -81,9 +81,8 @@ impl SegmentWriter {
         });
         let mut state = header.format.encode_state(borrowed, shared).collect::<Vec<_>>();
         let seq = header.predecessor.map_or(0, |p| p.last_seq);
-        let first = FirstBatch { seq, state: state.remove(0) };
         let mut writer = Self {
-            new: NewSegment::begin(fs, &blank, path, header, first)?,
+            new: NewSegment::begin(fs, &blank, path, header, state.remove(0))?,
             header,
             last_writes: rows.iter().map(|row| (row.number, Some(row.last_write_seq))).collect(),
             rows,

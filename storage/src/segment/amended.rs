@@ -59,10 +59,9 @@ impl File for Amended {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         if let Some(file) = self.file.as_ref().filter(|_| offset < self.cut) {
             let read = file.read_at(buf, offset)?;
-            for correction in &self.corrections {
-                let at = correction.offset.checked_sub(offset).and_then(|at| at.try_into().ok());
-                if let Some(at) = at.filter(|at: &usize| *at < read) {
-                    buf[at] = correction.byte;
+            for Correction { offset: at, byte } in &self.corrections {
+                if let Some(at) = at.checked_sub(offset).filter(|at| *at < read as u64) {
+                    buf[usize::try_from(at).expect("within the buffer")] = *byte;
                 }
             }
             return Ok(read);

@@ -82,8 +82,6 @@ pub(crate) struct NewSegment {
     /// The length of the file's preallocated space.
     len: u64,
     header: SegmentHeader,
-    /// The sequence number that the next header records as durable.
-    durable: u64,
     /// The sequence number of the last batch. `end` is that batch's end offset.
     seq: u64,
     end: u64,
@@ -102,17 +100,10 @@ pub(crate) struct BuiltSegment {
     pub(crate) preallocated_len: u64,
 }
 
-/// The batch that starts a segment.
-pub(crate) struct FirstBatch {
-    /// The sequence number of the predecessor's last sealed batch.
-    pub(crate) seq: u64,
-    /// The encoded State or, if State consists of several batches, the first of them.
-    pub(crate) state: Vec<u8>,
-}
-
 impl NewSegment {
-    /// Starts a segment with its `first` batch. The creation time, the compatible features and the
-    /// initial synced length in `header` are replaced.
+    /// Starts a segment with the encoded `state` or, if State consists of several batches, the
+    /// first of them. The creation time, the compatible features and the initial synced length in
+    /// `header` are replaced.
     ///
     /// # Errors
     /// `Io` or `Full`, as for every method that writes.
@@ -120,30 +111,23 @@ impl NewSegment {
         fs: &dyn Fs,
         blank: &BlankFile,
         path: PathBuf,
-        header: SegmentHeader,
-        first: FirstBatch,
+        mut header: SegmentHeader,
+        mut state: Vec<u8>,
     ) -> Result<Self> {
-        let FirstBatch { seq, mut state } = first;
-
-        let created = u64::try_from(fs.now().as_nanos()).unwrap_or(u64::MAX);
         let recycled = blank.recycled;
         assert!(header.has_digests || !recycled, "only digests reveal a torn write in an old file");
-        let has_sound_rows = header.confines_damage();
-        let header = SegmentHeader {
-            created,
-            recycled,
-            has_sound_rows,
-            guards_end: true,
-            initial_synced_len: 0,
-            ..header
-        };
+        header.created = u64::try_from(fs.now().as_nanos()).unwrap_or(u64::MAX);
+        header.recycled = recycled;
+        header.has_sound_rows = header.confines_damage();
+        header.guards_end = true;
+        header.initial_synced_len = 0;
+        let seq = header.first_seq();
         let mut new = Self {
             block: fs.block(),
             file: Arc::clone(&blank.file),
             path,
             len: blank.len,
             header,
-            durable: seq,
             seq,
             end: BATCHES_OFFSET,
             undecodable: None,
@@ -171,7 +155,8 @@ impl NewSegment {
 
     /// Like [`Self::assign_offset`], for a batch or a marker.
     fn place(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
-        let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
+        // Only the batches before the predecessor's sealed length are durable yet.
+        let (salt, offset, durable) = (self.header.salt, self.end, self.header.first_seq());
         let digest = self.header.digest(&[batch]);
         complete_header(batch, HeaderParams { salt, offset, seq, durable, marker, digest });
         if !self.header.format.is_decodable(self.header.mode(), batch) {
@@ -235,17 +220,11 @@ impl NewSegment {
         let preallocate_to = preallocate_to(end).max(spare_end).next_multiple_of(PAGE);
         zeros(written.max(self.len), preallocate_to)?;
         self.header.initial_synced_len = end;
-        let header = self.header;
-        let copy = header.encode();
+        let copy = self.header.encode();
         self.write(&copy, 0)?;
         self.write(&copy, PAGE)?;
-        Ok(BuiltSegment {
-            header,
-            file: self.file,
-            path: self.path,
-            marker,
-            preallocated_len: preallocate_to.max(self.len),
-        })
+        let Self { header, file, path, len, .. } = self;
+        Ok(BuiltSegment { header, file, path, marker, preallocated_len: preallocate_to.max(len) })
     }
 
     fn io(&self, e: io::Error) -> Error {

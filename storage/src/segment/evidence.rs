@@ -81,7 +81,7 @@ impl SegmentFile {
         let mut tail = TailScan { end: known_data_end, ..TailScan::default() };
         if matches!(tail_content, TailContent::EndMark | TailContent::Other(_)) {
             search(&*self.file, context, at.valid_end, at.seq, |found| {
-                tail.observe(&context, at, found);
+                tail.observe(&context, at.valid_end, found);
                 let is_done = known_durable && tail.first.is_some();
                 if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })
@@ -147,11 +147,10 @@ impl SegmentFile {
             let expected = if next.header.is_marker() { last_seq } else { at.seq };
             return Ok((next.header.seq == expected).then_some(next.offset));
         }
+        let initial_synced_len = self.header.initial_synced_len;
         match sealed {
             Some(end) => Ok((end <= self.len && self.last_seq == Some(last_seq)).then_some(end)),
-            None => Ok(self
-                .is_initial_marker_next(at, latest)?
-                .then_some(self.header.initial_synced_len)),
+            None => Ok(self.is_initial_marker_next(at, latest)?.then_some(initial_synced_len)),
         }
     }
 
@@ -260,23 +259,13 @@ impl TailScan {
         self.at_valid_end.map(|at| at.end()).or(self.first.map(|next| next.offset))
     }
 
-    fn observe(&mut self, context: &ReadContext, suspect: SuspectPoint, found: SearchHit<'_>) {
-        match found {
-            SearchHit::Batch(at, bytes) => {
-                self.highest_seq = self.highest_seq.max(Some(at.header.seq));
-                self.observe_header(suspect.valid_end, at);
-                // Of a malformed batch, only the header is evidence.
-                let changes = context.format.changes(&at.header, bytes).ok();
-                self.groups.extend(changes.iter().flat_map(GroupChanges::writers));
-                self.hard_state_changes.extend(
-                    changes.and_then(|changes| changes.hard_state_changes(at.bodies.is_ok())),
-                );
-            }
-            SearchHit::EndMark(mark) => self.highest_seq = self.highest_seq.max(Some(mark.seq)),
-        }
-    }
-
-    fn observe_header(&mut self, valid_end: u64, at: FoundBatch) {
+    fn observe(&mut self, context: &ReadContext, valid_end: u64, found: SearchHit<'_>) {
+        let seq = match found {
+            SearchHit::Batch(at, _) => at.header.seq,
+            SearchHit::EndMark(mark) => mark.seq,
+        };
+        self.highest_seq = self.highest_seq.max(Some(seq));
+        let SearchHit::Batch(at, bytes) = found else { return };
         self.header_count += 1;
         self.end = self.end.max(at.end());
         if self.durable.is_none_or(|(_, durable)| at.header.durable > durable) {
@@ -286,6 +275,11 @@ impl TailScan {
             self.at_valid_end = Some(at);
         } else if self.first.is_none() {
             self.first = Some(at);
+        }
+        // Of a malformed batch, only the header is evidence.
+        if let Ok(changes) = context.format.changes(&at.header, bytes) {
+            self.groups.extend(changes.writers());
+            self.hard_state_changes.extend(changes.hard_state_changes(at.bodies.is_ok()));
         }
     }
 }

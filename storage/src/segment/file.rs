@@ -163,11 +163,6 @@ impl SegmentFile {
         Segment::new(self.header, self.file, self.path, older_end, self.len)
     }
 
-    /// Returns the sequence number of State, which is one less than that of the next batch.
-    pub(crate) fn first_seq(&self) -> u64 {
-        self.header.first_seq()
-    }
-
     /// Returns the error for a second pass that has not found the batches of the first.
     pub(crate) fn changed(&self) -> Error {
         let why = "the file changed between two reads; try again, and check the disk if no process \

@@ -36,13 +36,11 @@ pub(crate) struct Correction {
 impl SegmentFile {
     /// Returns the correction of a `flipped` bit in a recycled file or in the metadata of a batch.
     pub(super) fn correction(&self, flipped: Option<FlippedBit>) -> Result<Option<Correction>> {
-        let is_corrected = |it: &FlippedBit| {
-            let end = it.batch.map_or(0, |at| at.offset + at.header.metadata_len() as u64);
-            self.header.recycled || it.offset < end
-        };
-        let Some(FlippedBit { offset, bit, .. }) = flipped.filter(is_corrected) else {
+        let Some(FlippedBit { offset, bit, batch }) = flipped else { return Ok(None) };
+        let metadata_end = batch.map_or(0, |at| at.offset + at.header.metadata_len() as u64);
+        if !self.header.recycled && offset >= metadata_end {
             return Ok(None);
-        };
+        }
         Ok(self.read(offset, 1)?.pop().map(|byte| Correction { offset, byte: byte ^ (1 << bit) }))
     }
 

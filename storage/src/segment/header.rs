@@ -57,8 +57,13 @@ mod field {
     pub(super) const INCOMPAT: Range<usize> = 24..32;
     pub(super) const READ_ONLY_COMPAT: Range<usize> = 32..40;
     pub(super) const LOG_ID: Range<usize> = 40..56;
-    /// Nine integers, from the segment id to the initial synced length.
-    pub(super) const WORDS: Range<usize> = 56..128;
+    pub(super) const ID: Range<usize> = 56..64;
+    pub(super) const SALT: Range<usize> = 64..72;
+    pub(super) const CREATED: Range<usize> = 72..80;
+    pub(super) const BATCH_MAX: Range<usize> = 80..88;
+    /// Four integers, which are zero if there is no predecessor.
+    pub(super) const PREDECESSOR: Range<usize> = 88..120;
+    pub(super) const INITIAL_SYNCED_LEN: Range<usize> = 120..128;
     pub(super) const CRC: Range<usize> = 128..132;
 }
 
@@ -177,19 +182,13 @@ impl SegmentHeader {
         let digests = if self.has_digests { DIGESTS } else { 0 };
         LE::write_u64(&mut out[field::INCOMPAT], groups | digests | self.encoding.features());
         out[field::LOG_ID].copy_from_slice(&self.log_id.0);
-        let pred = self.predecessor.unwrap_or_default();
-        let words = [
-            self.id,
-            self.salt,
-            self.created,
-            self.batch_max,
-            pred.id,
-            pred.salt,
-            pred.sealed_len,
-            pred.last_seq,
-            self.initial_synced_len,
-        ];
-        LE::write_u64_into(&words, &mut out[field::WORDS]);
+        LE::write_u64(&mut out[field::ID], self.id);
+        LE::write_u64(&mut out[field::SALT], self.salt);
+        LE::write_u64(&mut out[field::CREATED], self.created);
+        LE::write_u64(&mut out[field::BATCH_MAX], self.batch_max);
+        let Predecessor { id, salt, sealed_len, last_seq } = self.predecessor.unwrap_or_default();
+        LE::write_u64_into(&[id, salt, sealed_len, last_seq], &mut out[field::PREDECESSOR]);
+        LE::write_u64(&mut out[field::INITIAL_SYNCED_LEN], self.initial_synced_len);
         let crc = crc32fast::hash(&out[..field::CRC.start]);
         LE::write_u32(&mut out[field::CRC], crc);
         if let Some(block) = self.encoding.key_block() {
@@ -247,44 +246,24 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
     }
     let key_block = after.get(..KEY_BLOCK_LEN).unwrap_or_default();
     let encoding = Encoding::decode(features, key_block).ok_or(HeaderError::Both)?;
-    let mut log_id = LogId([0; 16]);
-    log_id.0.copy_from_slice(&copy[field::LOG_ID]);
-    let mut words = [0; 9];
-    LE::read_u64_into(&copy[field::WORDS], &mut words);
-    let [
-        id,
-        salt,
-        created,
-        batch_max,
-        pred_id,
-        pred_salt,
-        sealed_len,
-        last_seq,
-        initial_synced_len,
-    ] = words;
-    let predecessor = (pred_id != 0).then_some(Predecessor {
-        id: pred_id,
-        salt: pred_salt,
-        sealed_len,
-        last_seq,
-    });
+    let mut predecessor = [0; 4];
+    LE::read_u64_into(&copy[field::PREDECESSOR], &mut predecessor);
+    let [id, salt, sealed_len, last_seq] = predecessor;
     let compat = LE::read_u64(&copy[field::COMPAT]);
-    let format = if features & GROUPS != 0 { Format::Groups } else { Format::SingleLog };
-    // `batch_max` bounds the reader's allocations, so a forged value must not lift the limit.
-    let batch_max = batch_max.min(BATCH_LEN_MAX);
     Ok(SegmentHeader {
-        log_id,
-        id,
-        salt,
-        created,
-        batch_max,
-        predecessor,
-        initial_synced_len,
+        log_id: LogId(copy[field::LOG_ID].try_into().expect("the field has 16 bytes")),
+        id: LE::read_u64(&copy[field::ID]),
+        salt: LE::read_u64(&copy[field::SALT]),
+        created: LE::read_u64(&copy[field::CREATED]),
+        // `batch_max` bounds the reader's allocations, so a forged value must not lift the limit.
+        batch_max: LE::read_u64(&copy[field::BATCH_MAX]).min(BATCH_LEN_MAX),
+        predecessor: (id != 0).then_some(Predecessor { id, salt, sealed_len, last_seq }),
+        initial_synced_len: LE::read_u64(&copy[field::INITIAL_SYNCED_LEN]),
         recycled: compat & RECYCLED != 0,
         has_sound_rows: compat & SOUND_ROWS != 0,
         guards_end: compat & GUARDED_END != 0,
         has_digests: features & DIGESTS != 0,
-        format,
+        format: if features & GROUPS != 0 { Format::Groups } else { Format::SingleLog },
         encoding,
     })
 }

@@ -29,11 +29,8 @@ pub(crate) fn read_payload(
     let mut error = None;
     if header.has_digests && !lone.plain().is_empty() {
         let read = |len| WholeBatch::read(file, ReadContext::of(header, len), offset);
-        match file
-            .len()
-            .and_then(read)
-            .map(|batch| batch.is_some_and(WholeBatch::has_intact_bodies))
-        {
+        let batch = file.len().and_then(read);
+        match batch.map(|batch| batch.is_some_and(WholeBatch::has_intact_bodies)) {
             Ok(true) => {}
             Err(e) if !is_unreadable(&e) => return Err(e),
             _ => return Ok(None),

@@ -51,7 +51,7 @@ use crate::{
     fs::{Access, Dir, File, Fs, lock_unpoisoned, read_full, write_full},
     layout::{SegmentId, segment_name},
     segment::{
-        build::BlankFile, header::SegmentHeader, read_ahead::ScatteredReads, recent::Ring,
+        build::BuiltSegment, header::SegmentHeader, read_ahead::ScatteredReads, recent::Ring,
         scan::ReadContext, verified::VerifiedBatches,
     },
 };
@@ -151,22 +151,13 @@ impl Segment {
         }
     }
 
-    /// Creates the segment that this process builds in `blank`.
-    pub(crate) fn created_in(
-        blank: &BlankFile,
-        header: SegmentHeader,
-        path: PathBuf,
-        older_end: u64,
-    ) -> Self {
-        let segment = Self::new(header, Arc::clone(&blank.file), path, older_end, blank.len);
+    /// Creates the segment that this process has built. Its preallocated space is synced with the
+    /// file, before the rename.
+    pub(crate) fn created(built: BuiltSegment, older_end: u64) -> Self {
+        let BuiltSegment { header, file, path, preallocated_len, .. } = built;
+        let segment = Self::new(header, file, path, older_end, preallocated_len);
         segment.verified.trust_all();
         Self { created_by_process: true, ..segment }
-    }
-
-    /// Records the space that was prepared while the file was built, and is synced with it.
-    pub(crate) fn raise_preallocated_len(&self, len: u64) {
-        self.preallocated_len.fetch_max(len, Ordering::AcqRel);
-        self.synced_len.fetch_max(len, Ordering::AcqRel);
     }
 
     /// Makes the completed writes and the length of the file durable.
@@ -356,11 +347,8 @@ impl Segment {
         let limit = self.preallocated_len();
         assert!(end <= limit, "write end {end} exceeds the preallocated length {limit}");
         debug_assert!(end < self.synced_len(), "write end {end} leaves no durable spare page");
-        debug_assert!(
-            self.sealed().is_none(),
-            "a write at {offset} to sealed segment {}",
-            self.id()
-        );
+        let id = self.id();
+        debug_assert!(self.sealed().is_none(), "a write at {offset} to sealed segment {id}");
         let written = match pieces {
             [all] => self.file.write_at(all, offset),
             _ => {
@@ -368,17 +356,17 @@ impl Segment {
                 self.file.write_pieces_at(&pieces, offset)
             }
         };
-        match written {
-            Ok(n) if n == len => Ok(()),
+        let error = match written {
+            Ok(n) if n == len => return Ok(()),
             // A write to a regular file is cut short by a lack of space, for example if it needs new
             // blocks because a copy shares the old ones. Any other cause fails the next attempt.
             Ok(n) => {
                 let detail = format!("no space for more than {n} of {len} bytes");
-                let short = std::io::Error::new(std::io::ErrorKind::StorageFull, detail);
-                Err(Error::io("write to", &self.path, short))
+                std::io::Error::new(ErrorKind::StorageFull, detail)
             }
-            Err(e) => Err(Error::io("write to", &self.path, e)),
-        }
+            Err(e) => e,
+        };
+        Err(Error::io("write to", &self.path, error))
     }
 
     /// Returns the offset up to which batches may be written.

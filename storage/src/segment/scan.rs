@@ -64,12 +64,8 @@ impl<'a> BufferedReader<'a> {
 
     /// Returns a reader that has `bytes` at `start`, and nothing after it.
     pub(super) fn holding(file: &'a dyn File, start: u64, bytes: Vec<u8>) -> Self {
-        Self {
-            file,
-            limit: start + bytes.len() as u64,
-            buffer: Buffer { bytes, start },
-            step: None,
-        }
+        let limit = start + bytes.len() as u64;
+        Self { file, limit, buffer: Buffer { bytes, start }, step: None }
     }
 
     /// Returns `len` bytes at `offset`, or fewer at the limit or the end of the file.
@@ -163,16 +159,9 @@ pub(crate) struct ReadContext {
 impl ReadContext {
     pub(crate) fn of(header: &SegmentHeader, end: u64) -> Self {
         let SegmentHeader { salt, batch_max, format, has_digests, .. } = *header;
-        Self {
-            salt,
-            batch_max,
-            rewrite_max: header.read_len_max(),
-            end,
-            format,
-            mode: header.mode(),
-            has_digests,
-            verifies_bodies: true,
-        }
+        let rewrite_max = header.read_len_max();
+        let mode = header.mode();
+        Self { salt, batch_max, rewrite_max, end, format, mode, has_digests, verifies_bodies: true }
     }
 
     pub(crate) const fn without_bodies(self) -> Self {
@@ -220,18 +209,9 @@ pub(crate) enum ScanStep {
     Batch(FoundBatch),
     /// The expected batch, with a valid header but invalid sections or bodies.
     BadBody(FoundBatch),
-    /// The expected batch is not there, so the valid data ends here.
-    Stop(ScanEnd),
-}
-
-/// The end of valid data, and the bytes found there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ScanEnd {
-    pub(crate) offset: u64,
-    /// Whether the offset has reached [`ReadContext::end`].
-    pub(crate) at_end: bool,
-    /// Whether the next 40 bytes, or as many as remain, are zero.
-    pub(crate) zero_header: bool,
+    /// The expected batch is not there, so the valid data ends at [`Scan::offset`]. `zero_header`
+    /// tells whether the next 40 bytes, or as many as remain, are zero.
+    Stop { zero_header: bool },
 }
 
 /// A cursor over the batches of one segment.
@@ -281,8 +261,7 @@ impl<'a> Scan<'a> {
         {
             return self.found(at);
         }
-        let at_end = here >= self.context.end;
-        Ok((ScanStep::Stop(ScanEnd { offset: here, at_end, zero_header }), &[]))
+        Ok((ScanStep::Stop { zero_header }, &[]))
     }
 
     /// Moves the cursor to `offset`, after the batch with sequence number `seq`.
@@ -354,11 +333,8 @@ pub(crate) fn batch_at(
     context: &ReadContext,
     offset: u64,
 ) -> io::Result<Option<FoundBatch>> {
-    let Some(header) =
-        BatchHeader::peek(reader.get(offset, BATCH_HEADER_LEN)?, context.salt, offset)
-    else {
-        return Ok(None);
-    };
+    let front = reader.get(offset, BATCH_HEADER_LEN)?;
+    let Some(header) = BatchHeader::peek(front, context.salt, offset) else { return Ok(None) };
     let len = header.len() as u64;
     let is_too_long = len > context.batch_max
         && len > context.len_max(reader.get(offset + BATCH_HEADER_LEN as u64, 2)?);

@@ -69,17 +69,14 @@ pub enum Row {
 pub(crate) const fn classify(seen: &Observed) -> (Row, Verdict) {
     let if_durable =
         if seen.only_markers_missing { Verdict::MarkersMissing } else { Verdict::Corrupt };
-    match (seen.before_initial_synced_len, seen.before_sealed_end, seen.recorded_durable) {
-        (true, _, _) => (Row::BornEnd, if_durable),
-        (false, true, _) => (Row::SealedEnd, if_durable),
-        (false, false, true) => (Row::StatedDurable, if_durable),
-        (false, false, false) if seen.untouched && !seen.marker_was_due => {
-            (Row::Zeros, Verdict::CleanEnd)
-        }
-        (false, false, false) if seen.is_unreadable || seen.has_flipped_bit => {
-            (Row::Otherwise, if_durable)
-        }
-        (false, false, false) => (Row::Otherwise, Verdict::Unproven),
+    match seen {
+        Observed { before_initial_synced_len: true, .. } => (Row::BornEnd, if_durable),
+        Observed { before_sealed_end: true, .. } => (Row::SealedEnd, if_durable),
+        Observed { recorded_durable: true, .. } => (Row::StatedDurable, if_durable),
+        Observed { untouched: true, marker_was_due: false, .. } => (Row::Zeros, Verdict::CleanEnd),
+        Observed { is_unreadable: true, .. } => (Row::Otherwise, if_durable),
+        Observed { has_flipped_bit: true, .. } => (Row::Otherwise, if_durable),
+        Observed { .. } => (Row::Otherwise, Verdict::Unproven),
     }
 }
 

@@ -20,7 +20,7 @@ use std::{
 
 use crate::{
     batch::{BatchHeader, PAGE},
-    fs::{SECTOR, lock_unpoisoned as lock, read_full, sectors::FailedRead},
+    fs::{SECTOR, lock_unpoisoned as lock, sectors::FailedRead},
     segment::{Segment, whole_batch::WholeBatch},
 };
 
@@ -34,7 +34,7 @@ const UNIT: u64 = 32;
 const GROWTH_MAX: u64 = 256 << 20;
 
 /// What is known about the digests of one segment's batches.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct VerifiedBatches {
     /// See [`ReadContext::relies_on_digests`](super::scan::ReadContext::relies_on_digests).
     relies_on_digests: bool,
@@ -49,13 +49,8 @@ pub(crate) struct VerifiedBatches {
 
 impl VerifiedBatches {
     pub(super) fn new(relies_on_digests: bool) -> Self {
-        Self {
-            relies_on_digests,
-            state: AtomicU8::new(if relies_on_digests { UNKNOWN } else { INTACT }),
-            pages: OnceLock::new(),
-            rejected: Mutex::default(),
-            bad_sector: AtomicU64::new(0),
-        }
+        let state = AtomicU8::new(if relies_on_digests { UNKNOWN } else { INTACT });
+        Self { relies_on_digests, state, ..Self::default() }
     }
 
     /// Records that all batches have passed, unless there has been a sign of damage.
@@ -189,25 +184,20 @@ impl Segment {
             return Ok(false);
         }
         let context = self.batch_context(offset);
-        let Some(header) = WholeBatch::read_header(&self.contents(), &context, offset)? else {
-            return Ok(false);
-        };
-        let range = offset..offset + header.len() as u64;
         // Otherwise each entry of a batch with a bad sector would read all of the batch.
-        let bad_sector = self.verified.bad_sector.load(Relaxed);
-        if range.contains(&bad_sector) {
-            read_full(&self.contents(), &mut [0; 1], bad_sector)?;
-        }
-        let batch = WholeBatch::read_rest(&self.contents(), context, offset, header)?;
-        if let Some(FailedRead { range: Range { start: at, .. }, source }) = batch.bad_sector {
+        let probe = Some(self.verified.bad_sector.load(Relaxed));
+        let batch = WholeBatch::read_probing(&self.contents(), context, offset, probe)?;
+        let Some(WholeBatch { header, bytes, bad_sector, .. }) = batch else { return Ok(false) };
+        if let Some(FailedRead { range: Range { start: at, .. }, source }) = bad_sector {
             debug_assert!(at == offset || at.is_multiple_of(SECTOR), "a sector starts at {at}");
             self.verified.bad_sector.store(at, Relaxed);
             return Err(source);
         }
-        if !header.is_crc_valid(&batch.bytes, context.salt, offset) {
+        if !header.is_crc_valid(&bytes, context.salt, offset) {
             return Ok(false);
         }
-        let passes = context.trusts_crcs(&header, &batch.bytes);
+        let range = offset..offset + header.len() as u64;
+        let passes = context.trusts_crcs(&header, &bytes);
         if passes {
             self.record_verified(range)
         } else {

@@ -40,7 +40,7 @@ use crate::{
         flipped::Correction,
         header::BATCHES_OFFSET,
         length::{LengthCheck, LengthVerdict},
-        scan::{FoundBatch, ReadContext, Scan, ScanEnd, ScanStep},
+        scan::{FoundBatch, ReadContext, Scan, ScanStep},
         verdict::{Row, Verdict},
     },
 };
@@ -80,7 +80,10 @@ impl WalkEvent<'_> {
             WalkEvent::BadBody(bad) if !bad.at.state => {
                 attribution.observe(bad.at.header.seq, &bad.changes);
             }
-            WalkEvent::Gap(gap) => attribution.add_gap(gap.lost_range(segment)),
+            WalkEvent::Gap(gap) => {
+                let prev_seq = (!gap.in_state).then(|| gap.seq.wrapping_sub(1));
+                attribution.add_gap(LostRange { segment, from: gap.from, to: gap.to, prev_seq });
+            }
             WalkEvent::BadBody(_)
             | WalkEvent::MarkersMissing { .. }
             | WalkEvent::NotZero { .. } => {}
@@ -93,11 +96,6 @@ impl Gap {
     pub(crate) fn held_only_markers(&self) -> bool {
         let is_invalid = matches!(self.cause, GapCause::Malformed | GapCause::NoState);
         !self.in_state && self.lost == Some(0) && !is_invalid
-    }
-
-    pub(crate) fn lost_range(&self, segment: SegmentId) -> LostRange {
-        let before = (!self.in_state).then(|| self.seq.wrapping_sub(1));
-        LostRange { segment, from: self.from, to: self.to, prev_seq: before }
     }
 }
 
@@ -180,7 +178,7 @@ impl SegmentFile {
             segment: self,
             sealed,
             context: self.read_context(sealed),
-            checks,
+            is_thorough: checks == WalkChecks::Thorough,
             state_read: false,
             marker_due: false,
             length: LengthCheck::default(),
@@ -197,7 +195,8 @@ struct Walk<'a, F> {
     segment: &'a SegmentFile,
     sealed: Option<u64>,
     context: ReadContext,
-    checks: WalkChecks,
+    /// See [`WalkChecks::Thorough`].
+    is_thorough: bool,
     /// Whether all of State has been read.
     state_read: bool,
     /// Whether a marker must follow, because the last batch was State or changed the hard state.
@@ -217,13 +216,10 @@ struct ResumeAt {
 }
 
 impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
-    fn is_thorough(&self) -> bool {
-        self.checks == WalkChecks::Thorough
-    }
-
     fn run(&mut self) -> Result<WalkEnd> {
         let segment = self.segment;
-        let mut scan = Scan::new(&*segment.file, self.context, BATCHES_OFFSET, segment.first_seq());
+        let first_seq = segment.header.first_seq();
+        let mut scan = Scan::new(&*segment.file, self.context, BATCHES_OFFSET, first_seq);
         for copy in [0, PAGE] {
             if self.check_padding(copy + segment.header.len() as u64, copy + PAGE)?.is_break() {
                 return Ok(clean_end(BATCHES_OFFSET, scan.seq));
@@ -243,9 +239,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                     }
                     continue;
                 }
-                ScanStep::Stop(ScanEnd { at_end: true, .. })
-                    if self.sealed.is_some() && here == self.context.end =>
-                {
+                ScanStep::Stop { .. } if self.sealed.is_some() && here == self.context.end => {
                     return Ok(clean_end(here, before));
                 }
                 // The header CRC covers the sections, so no torn write can make them malformed. A
@@ -259,16 +253,18 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                     continue;
                 }
                 ScanStep::BadBody(at) => (Some((at, bytes)), false),
-                ScanStep::Stop(stop) => (None, stop.zero_header),
+                ScanStep::Stop { zero_header } => (None, zero_header),
             };
-            let point = self.suspect_point(here, before, zero_header);
+            let Self { state_read, marker_due, .. } = *self;
+            let seq = before.wrapping_add(1);
+            let point = SuspectPoint { valid_end: here, zero_header, seq, state_read, marker_due };
             let outcome = segment.classify(self.sealed, point, &self.hard_states)?;
             let evidence = outcome.evidence;
-            let (flow, resume_at) = match (outcome.verdict, bad) {
+            let resume_at = match (outcome.verdict, bad) {
                 (Verdict::CleanEnd | Verdict::Unproven, _) => {
                     return self.finish(point, &outcome);
                 }
-                (Verdict::Corrupt, _) if self.is_thorough() && reread_offset != Some(here) => {
+                (Verdict::Corrupt, _) if self.is_thorough && reread_offset != Some(here) => {
                     // The evidence of durability was written after these bytes, so a concurrent
                     // write to them has finished. If they are still invalid, they are corrupt.
                     reread_offset = Some(here);
@@ -278,35 +274,22 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 (_, Some((at, _))) if self.is_redundant_marker(&at) => {
                     let flow = self.skip_markers(here, at.end(), evidence);
                     self.marker_due = false;
-                    (flow, Some(ResumeAt { offset: at.end(), seq: before }))
+                    flow.is_continue().then_some(ResumeAt { offset: at.end(), seq: before })
                 }
                 (Verdict::MarkersMissing, None) => {
                     let to = outcome.tail.resume_at.unwrap_or(self.context.end);
                     let flow = self.skip_markers(here, to, evidence);
-                    (flow, Some(ResumeAt { offset: to, seq: before }))
+                    flow.is_continue().then_some(ResumeAt { offset: to, seq: before })
                 }
                 (Verdict::Corrupt | Verdict::MarkersMissing, Some((at, bytes))) => {
                     let flow = self.bad_body(&at, bytes, evidence);
-                    (flow, Some(ResumeAt { offset: at.end(), seq: at.header.seq }))
+                    flow.is_continue().then_some(ResumeAt { offset: at.end(), seq: at.header.seq })
                 }
                 (Verdict::Corrupt, None) => self.gap(point, &outcome)?,
             };
             self.correction = self.correction.or(outcome.correction);
-            match resume_at {
-                Some(ResumeAt { offset, seq }) if flow.is_continue() => scan.skip_to(offset, seq),
-                _ => return Ok(outcome.ending(here, before)),
-            }
-        }
-    }
-
-    /// Describes the position `valid_end`, where no valid batch follows batch `last_seq`.
-    fn suspect_point(&self, valid_end: u64, last_seq: u64, zero_header: bool) -> SuspectPoint {
-        SuspectPoint {
-            valid_end,
-            zero_header,
-            seq: last_seq.wrapping_add(1),
-            state_read: self.state_read,
-            marker_due: self.marker_due,
+            let Some(next) = resume_at else { return Ok(outcome.ending(here, before)) };
+            scan.skip_to(next.offset, next.seq);
         }
     }
 
@@ -347,7 +330,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn check_padding(&mut self, from: u64, to: u64) -> Result<ControlFlow<()>> {
         /// The maximum distance between a batch and its marker.
         const LEN: usize = 4096 + BATCH_HEADER_LEN;
-        if !self.is_thorough() || from >= to || self.segment.header.recycled {
+        if !self.is_thorough || from >= to || self.segment.header.recycled {
             return Ok(Continue(()));
         }
         let mut got =
@@ -359,12 +342,9 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         if is_zero(&got) {
             return Ok(Continue(()));
         }
-        let dirty = got.iter().position(|b| *b != 0).zip(got.iter().rposition(|b| *b != 0));
-        let Some((first, last)) = dirty else { return Ok(Continue(())) };
-        Ok((self.each)(WalkEvent::NotZero {
-            from: from + first as u64,
-            to: from + last as u64 + 1,
-        }))
+        let end = got.len() - got.iter().rev().take_while(|byte| **byte == 0).count();
+        let start = got.iter().take_while(|byte| **byte == 0).count();
+        Ok((self.each)(WalkEvent::NotZero { from: from + start as u64, to: from + end as u64 }))
     }
 
     /// Reports a gap for a batch that has a valid header but is malformed or out of place.
@@ -478,11 +458,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     }
 
     /// Reports the gap from the end of valid data to the next valid header, where the walk resumes.
-    fn gap(
-        &mut self,
-        at: SuspectPoint,
-        outcome: &Classification,
-    ) -> Result<(ControlFlow<()>, Option<ResumeAt>)> {
+    /// Returns `None` if it ends instead.
+    fn gap(&mut self, at: SuspectPoint, outcome: &Classification) -> Result<Option<ResumeAt>> {
         let tail = &outcome.tail;
         let next = tail.at_valid_end.or(tail.first);
         let cause = match tail.at_valid_end {
@@ -506,7 +483,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             in_state,
             evidence: outcome.evidence,
         };
-        Ok(((self.each)(WalkEvent::Gap(gap)), resume_at))
+        Ok((self.each)(WalkEvent::Gap(gap)).continue_value().and(resume_at))
     }
 
     /// Determines why there is no valid batch header at the given offset.

@@ -55,36 +55,34 @@ impl WholeBatch {
         context: ReadContext,
         offset: u64,
     ) -> io::Result<Option<Self>> {
-        let header = Self::read_header(file, &context, offset)?;
-        header.map(|header| Self::read_rest(file, context, offset, header)).transpose()
+        Self::read_probing(file, context, offset, None)
     }
 
-    pub(super) fn read_header(
+    /// Like [`Self::read`], but if the batch covers the offset `probe`, first reads the byte there
+    /// and returns any error.
+    pub(super) fn read_probing(
         file: &dyn File,
-        context: &ReadContext,
+        context: ReadContext,
         offset: u64,
-    ) -> io::Result<Option<BatchHeader>> {
+        probe: Option<u64>,
+    ) -> io::Result<Option<Self>> {
         // Two bytes of the sections tell the length limit.
         let mut bytes = [0; BATCH_HEADER_LEN + 2];
         read_full(file, &mut bytes, offset)?;
         let max = context.len_max(&bytes[BATCH_HEADER_LEN..]);
         let max = max.min(context.end.saturating_sub(offset));
-        Ok(BatchHeader::peek(&bytes, context.salt, offset).filter(|it| it.len() as u64 <= max))
-    }
-
-    pub(super) fn read_rest(
-        file: &dyn File,
-        context: ReadContext,
-        offset: u64,
-        header: BatchHeader,
-    ) -> io::Result<Self> {
+        let header = BatchHeader::peek(&bytes, context.salt, offset);
+        let Some(header) = header.filter(|it| it.len() as u64 <= max) else { return Ok(None) };
+        if let Some(at) = probe.filter(|at| (offset..offset + header.len() as u64).contains(at)) {
+            read_full(file, &mut [0; 1], at)?;
+        }
         let mut bytes = vec![0; header.len()];
         let bad_sector = match read_full(file, &mut bytes, offset) {
             Ok(_) => None,
             Err(e) if is_unreadable(&e) => read_readable(file, &mut bytes, offset)?,
             Err(e) => return Err(e),
         };
-        Ok(Self { context, offset, header, bytes, bad_sector })
+        Ok(Some(Self { context, offset, header, bytes, bad_sector }))
     }
 
     /// Returns whether the digest confirms the bodies, although the header may have a wrong byte.

@@ -13,6 +13,13 @@ use crate::{
     segment::header::BATCHES_OFFSET,
 };
 
+#[derive(Debug, PartialEq, Eq)]
+struct ScanEnd {
+    offset: u64,
+    at_end: bool,
+    zero_header: bool,
+}
+
 /// Returns the offsets of the batches that the scan yields, and where it stops.
 fn walk(segment: &TestSegment) -> (Vec<u64>, ScanEnd) {
     let file = CountingFile::of(segment);
@@ -22,7 +29,10 @@ fn walk(segment: &TestSegment) -> (Vec<u64>, ScanEnd) {
         match scan.next().expect("readable").0 {
             ScanStep::Batch(at) => offsets.push(at.offset),
             ScanStep::BadBody(at) => panic!("bad body at {:#x}", at.offset),
-            ScanStep::Stop(stop) => return (offsets, stop),
+            ScanStep::Stop { zero_header } => {
+                let at_end = scan.offset >= scan.context.end;
+                return (offsets, ScanEnd { offset: scan.offset, at_end, zero_header });
+            }
         }
     }
 }
@@ -214,7 +224,7 @@ fn corrupt_body_is_distinguished_from_a_corrupt_header() {
     assert_eq!((bad.offset, bad.header.seq, bad.bodies), (at, 2, Err(DecodeError::BodyChecksum)));
     assert!(matches!(scan.next().expect("readable").0, ScanStep::BadBody(_)), "must not advance");
     scan.skip_to(bad.end(), bad.header.seq);
-    assert!(matches!(scan.next().expect("readable").0, ScanStep::Stop(_)));
+    assert!(matches!(scan.next().expect("readable").0, ScanStep::Stop { .. }));
 }
 
 #[test]

@@ -24,7 +24,7 @@ use crate::{
     options::{Options, reserve_after},
     segment::{
         FILL_STEP, Segment,
-        build::{BlankFile, BuiltSegment, FirstBatch, NewSegment},
+        build::{BlankFile, NewSegment},
         header::{BATCH_LEN_MAX, Predecessor, SegmentHeader},
         recent::Ring,
         segment_path,
@@ -209,8 +209,7 @@ impl<'a> SegmentFactory<'a> {
         let older_end = at_seal.peek().expect("group 0 always exists").state.end();
         let mut batches = plan.format.encode_state(at_seal, plan.shared).peekable();
         let state = batches.next().expect("State has at least one batch");
-        let first = FirstBatch { seq: sealed_at.seq, state };
-        let mut new = NewSegment::begin(self.fs, blank, path, header, first)?;
+        let mut new = NewSegment::begin(self.fs, blank, path, header, state)?;
         let mut bytes = Vec::new();
         let mut at = new.end();
         while let Some(mut batch) = batches.next() {
@@ -246,14 +245,13 @@ impl<'a> SegmentFactory<'a> {
             None => usual_preallocation(end, plan.segment_len),
         };
         let marker = plan.format.encode_first_marker(rows.newest, plan.shared, new.seq());
-        let BuiltSegment { header, path, marker, preallocated_len, .. } =
-            new.finish(marker, room)?;
+        let built = new.finish(marker, room)?;
+        let end = built.header.initial_synced_len;
         match tail.is_empty() {
-            true => ring = Ring::at(header.initial_synced_len),
-            false => ring.push(header.initial_synced_len - marker.len() as u64, &marker),
+            true => ring = Ring::at(end),
+            false => ring.push(end - built.marker.len() as u64, &built.marker),
         }
-        let segment = Segment::created_in(blank, header, path, older_end);
-        segment.raise_preallocated_len(preallocated_len);
+        let segment = Segment::created(built, older_end);
         segment.set_recent(ring);
         Ok(CreatedSegment { segment: Arc::new(segment), state_end, copied })
     }

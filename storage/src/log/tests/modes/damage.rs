@@ -46,7 +46,7 @@ impl Body {
         let file = SegmentFile::open(fs, segment).unwrap();
         let context = file.read_context(None);
         let (mut scan, mut last) =
-            (Scan::new(&*file.file, context, BATCHES_OFFSET, file.first_seq()), None);
+            (Scan::new(&*file.file, context, BATCHES_OFFSET, file.header.first_seq()), None);
         while let (ScanStep::Batch(at), bytes) = scan.next().unwrap() {
             let sections = context.format.sections(&at.header, bytes).flatten();
             let found = sections.filter_map(|found| self.range_in(found.number, &found.body));
