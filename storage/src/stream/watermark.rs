@@ -237,7 +237,7 @@ impl Watermark {
             queue = self.lock();
         }
         if is_next(&queue) && !queue.is_due() {
-            let deadline = queue.delay.deadline();
+            let deadline = queue.delay.deadline.unwrap_or_else(Instant::now);
             drop(queue);
             park_until(deadline, || signal() == WAKE);
             queue = self.lock();

@@ -21,53 +21,37 @@ const MISS_WEIGHT: u32 = 2;
 /// A thread that misses a commit group waits for all of it, so any shorter delay that unites the
 /// threads is a gain. The delay is at most three quarters of a group's duration, or [`DELAY_MIN`] if
 /// that is longer. It backs off exponentially unless the threads usually return in time.
+#[derive(Default)]
 pub(super) struct CommitDelay {
     expected: usize,
-    deadline: Instant,
+    /// The end of the last delay, if there has been one.
+    pub(super) deadline: Option<Instant>,
     /// How many of the expected threads were already waiting.
     already_waiting: usize,
     /// The duration of the previous commit group.
-    took: Duration,
+    took: Option<Duration>,
     /// Rises with each delay that too few threads joined, and falls with any other.
     misses: u32,
     groups_since_delay: u32,
 }
 
-impl Default for CommitDelay {
-    fn default() -> Self {
-        let deadline = Instant::now();
-        Self {
-            expected: 0,
-            deadline,
-            already_waiting: 0,
-            took: Duration::MAX,
-            misses: 0,
-            groups_since_delay: 0,
-        }
-    }
-}
-
 impl CommitDelay {
-    pub(super) const fn deadline(&self) -> Instant {
-        self.deadline
-    }
-
     /// Whether a commit group of `size` members need not wait any longer.
     pub(super) fn is_over(&self, size: usize) -> bool {
-        size >= self.expected || has_passed(self.deadline)
+        size >= self.expected || self.deadline.is_none_or(has_passed)
     }
 
     /// Records that a commit group of `size` members ended after `took`, with `waiting` threads in
     /// the next one.
     pub(super) fn record_end(&mut self, size: usize, waiting: usize, took: Duration) {
         // One slow sync must not delay the next group too.
-        let took = std::mem::replace(&mut self.took, took).min(took);
+        let took = self.took.replace(took).map_or(took, |previous| previous.min(took));
         self.groups_since_delay += 1;
         if self.groups_since_delay >= 1 << self.misses {
             self.groups_since_delay = 0;
             self.expected = size + waiting;
             self.already_waiting = waiting;
-            self.deadline = Instant::now() + (took / 4 * 3).max(DELAY_MIN);
+            self.deadline = Some(Instant::now() + (took / 4 * 3).max(DELAY_MIN));
         }
     }
 
@@ -126,7 +110,7 @@ mod tests {
         delay.record_end(4, 0, Duration::from_millis(8));
         delay.record_start(4);
         delay.record_end(4, 0, Duration::from_secs(3600));
-        assert!(delay.deadline() <= Instant::now() + Duration::from_millis(6));
+        assert!(delay.deadline.unwrap() <= Instant::now() + Duration::from_millis(6));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use std::{
 };
 
 use super::{CommitQueue, LeaderRole, MutexGuard, Ordering, SyncFn, THREAD_IDLE_MAX, Watermark};
-use crate::error::{Error, Result};
+use crate::error::Result;
 
 type Callback = Box<dyn FnOnce(Result<()>) + Send>;
 
@@ -115,8 +115,13 @@ impl Watermark {
     fn serve_callback(&self, ticket: u64, sync: SyncFn<'_>) {
         if let Err(e) = self.wait(ticket, sync) {
             // The error may be temporary, such as a full disk, so the next callback gets another
-            // sync.
-            self.fail_first_callback(ticket, e);
+            // sync. The outcome of this one may also have become known meanwhile.
+            let queue = self.lock();
+            let is_first = queue.callbacks.front().is_some_and(|first| first.ticket == ticket);
+            if is_first && !queue.is_in_callback && self.outcome(ticket).is_none() {
+                // The call returns the lock, which is no longer needed.
+                drop(self.run_first_callback(queue, Err(e)));
+            }
         }
         self.run_callbacks();
     }
@@ -147,16 +152,6 @@ impl Watermark {
         }
     }
 
-    /// Passes a sync error to the first callback, unless its outcome has become known meanwhile.
-    fn fail_first_callback(&self, ticket: u64, error: Error) {
-        let queue = self.lock();
-        let is_first = queue.callbacks.front().is_some_and(|first| first.ticket == ticket);
-        if is_first && !queue.is_in_callback && self.outcome(ticket).is_none() {
-            // The call returns the lock, which is no longer needed.
-            drop(self.run_first_callback(queue, Err(error)));
-        }
-    }
-
     /// Runs the first callback with the queue unlocked.
     fn run_first_callback<'a>(
         &'a self,
@@ -164,22 +159,21 @@ impl Watermark {
         result: Result<()>,
     ) -> MutexGuard<'a, CommitQueue> {
         let Some(first) = queue.callbacks.pop_front() else { return queue };
-        debug_assert!(!queue.is_in_callback, "the callback of {} overlaps another", first.ticket);
+        let QueuedCallback { ticket, callback } = first;
+        debug_assert!(!queue.is_in_callback, "the callback of {ticket} overlaps another");
         debug_assert!(
-            queue.callbacks.front().is_none_or(|next| first.ticket <= next.ticket),
-            "the callback of {} runs before an earlier one",
-            first.ticket
+            queue.callbacks.front().is_none_or(|next| ticket <= next.ticket),
+            "the callback of {ticket} runs before an earlier one"
         );
         debug_assert!(
-            result.is_err() || self.durable() >= first.ticket,
-            "the callback of {} succeeds at the watermark {}",
-            first.ticket,
+            result.is_err() || self.durable() >= ticket,
+            "the callback of {ticket} succeeds at the watermark {}",
             self.durable()
         );
         queue.is_in_callback = true;
         drop(queue);
         // The panic hook reports a panic. The callbacks of other Raft groups must still run.
-        drop(catch_unwind(AssertUnwindSafe(|| (first.callback)(result))));
+        drop(catch_unwind(AssertUnwindSafe(|| callback(result))));
         let mut queue = self.lock();
         queue.is_in_callback = false;
         queue

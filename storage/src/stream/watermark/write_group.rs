@@ -62,11 +62,8 @@ impl WriteGroups {
         let is_same = |group: &WriteGroup| std::ptr::addr_eq(&*group.writer, &**writer);
         let last = self.0.iter().rposition(is_same);
         let at = last.filter(|&at| self.0[at].len + len <= writer.len_max()).unwrap_or_else(|| {
-            self.0.push(WriteGroup {
-                writer: Arc::clone(writer) as _,
-                entries: Vec::new(),
-                len: 0,
-            });
+            let writer = Arc::clone(writer) as _;
+            self.0.push(WriteGroup { writer, entries: Vec::new(), len: 0 });
             self.0.len() - 1
         });
         let group = &mut self.0[at];
