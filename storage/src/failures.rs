@@ -20,10 +20,11 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 
 /// Counts and logs the failure of a task in the directory of `fs`.
 pub(crate) fn report(fs: &dyn Fs, task: &'static str, error: &dyn Display) {
-    static FAILING: Mutex<FailingTasks> = Mutex::new(FailingTasks(BTreeMap::new()));
+    static FAILING: Mutex<BTreeMap<Key, Failures>> = Mutex::new(BTreeMap::new());
     metrics::background_failure();
     let key = (fs.root().to_owned(), task);
-    let due = FAILING.lock().unwrap_or_else(PoisonError::into_inner).record(key, Instant::now());
+    let due =
+        record(&mut FAILING.lock().unwrap_or_else(PoisonError::into_inner), key, Instant::now());
     if let Some(failures) = due {
         let log = fs.root().display();
         tracing::warn!(%log, task, failures, %error, "a background task failed; retrying later");
@@ -33,9 +34,6 @@ pub(crate) fn report(fs: &dyn Fs, task: &'static str, error: &dyn Display) {
 /// A directory and the name of a task.
 type Key = (PathBuf, &'static str);
 
-#[derive(Default)]
-struct FailingTasks(BTreeMap<Key, Failures>);
-
 struct Failures {
     count: u64,
     last: Instant,
@@ -43,21 +41,19 @@ struct Failures {
     pause: Duration,
 }
 
-impl FailingTasks {
-    /// Records a failure. Returns the task's failures so far if a warning is due.
-    fn record(&mut self, key: Key, now: Instant) -> Option<u64> {
-        self.0.retain(|_, failures| now - failures.last < RECOVERED_AFTER);
-        let first = Failures { count: 0, last: now, next_warning: now, pause: PAUSE_MIN };
-        let failures = self.0.entry(key).or_insert(first);
-        failures.count += 1;
-        failures.last = now;
-        if now < failures.next_warning {
-            return None;
-        }
-        failures.next_warning = now + failures.pause;
-        failures.pause = PAUSE_MAX.min(2 * failures.pause);
-        Some(failures.count)
+/// Records a failure. Returns the task's failures so far if a warning is due.
+fn record(tasks: &mut BTreeMap<Key, Failures>, key: Key, now: Instant) -> Option<u64> {
+    tasks.retain(|_, failures| now - failures.last < RECOVERED_AFTER);
+    let first = Failures { count: 0, last: now, next_warning: now, pause: PAUSE_MIN };
+    let failures = tasks.entry(key).or_insert(first);
+    failures.count += 1;
+    failures.last = now;
+    if now < failures.next_warning {
+        return None;
     }
+    failures.next_warning = now + failures.pause;
+    failures.pause = PAUSE_MAX.min(2 * failures.pause);
+    Some(failures.count)
 }
 
 #[cfg(test)]
@@ -70,9 +66,10 @@ mod tests {
     #[test]
     fn warnings_back_off_for_each_task_until_it_recovers() {
         let start = Instant::now();
-        let mut tasks = FailingTasks::default();
-        let mut fail =
-            |task, second| tasks.record(("log".into(), task), start + Duration::from_secs(second));
+        let mut tasks = BTreeMap::new();
+        let mut fail = |task, second| {
+            record(&mut tasks, ("log".into(), task), start + Duration::from_secs(second))
+        };
         let warned: Vec<u64> = (0..100).filter_map(|second| fail("delete", second)).collect();
         assert_eq!(warned, [1, 2, 4, 8, 16, 32, 64]);
         assert_eq!(fail("rewrite", 100), Some(1));

@@ -45,12 +45,9 @@ impl Wake {
 
     /// Sleeps until woken or stopped, for at most `pause`.
     pub(crate) fn wait(&self, pause: Duration) -> WaitEnd {
-        let state = lock(&self.state);
         let idle = |state: &mut WakeState| !state.is_woken && !state.stopped;
-        let (mut state, _) = self
-            .changed
-            .wait_timeout_while(state, pause, idle)
-            .unwrap_or_else(PoisonError::into_inner);
+        let waited = self.changed.wait_timeout_while(lock(&self.state), pause, idle);
+        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         match std::mem::take(&mut state.is_woken) {
             _ if state.stopped => WaitEnd::Stopped,
             true => WaitEnd::Woken,

@@ -16,12 +16,9 @@ pub(crate) mod old_snapshots;
 mod readers;
 mod shorten;
 
-use std::{
-    io::ErrorKind,
-    sync::{
-        Arc, Mutex, MutexGuard, RwLock,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc, Mutex, MutexGuard, RwLock,
+    atomic::{AtomicBool, Ordering},
 };
 
 use self::{old_snapshots::ALL_GROUPS, readers::Unclosed};
@@ -237,11 +234,8 @@ impl Deleter {
         } else {
             // The pace protects the syncs of writers, which need the space or have stopped.
             let is_urgent = is_full || self.core.worker_wake.is_stopped();
-            self.unlink_and_free(
-                segment,
-                if is_urgent { Pace::AtOnce } else { pace },
-                &mut deletions,
-            );
+            let pace = if is_urgent { Pace::AtOnce } else { pace };
+            self.unlink_and_free(segment, pace, &mut deletions);
         }
         self.has_detached.store(false, Ordering::Release);
     }
@@ -263,11 +257,10 @@ impl Deleter {
     fn unlink(&self, segment: &Segment) -> Result<()> {
         let id = segment.id();
         assert!(segment.sealed().is_some(), "segment {id} is deleted without a durable successor");
-        segment.mark_unlinked().or_else(|e| if e.is_not_found() { Ok(()) } else { Err(e) })?;
-        match self.core.fs.unlink(Dir::Root, &segment_name(id)) {
-            Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io("delete", &segment.path, e)),
-            _ => Ok(()),
-        }
+        let unless_missing = |e: Error| if e.is_not_found() { Ok(()) } else { Err(e) };
+        segment.mark_unlinked().or_else(unless_missing)?;
+        let unlinked = self.core.fs.unlink(Dir::Root, &segment_name(id));
+        unlinked.or_else(|e| unless_missing(Error::io("delete", &segment.path, e)))
     }
 
     /// Deletes the index file of a segment that has lost its name, and watches for its readers.

@@ -2,10 +2,7 @@
 
 use std::{
     io,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex},
 };
 
 use crate::{
@@ -33,8 +30,6 @@ pub(crate) struct IndexWriter {
     queue: Mutex<Queue>,
     /// Held while a file is written, so that the record of its damage flag stays accurate.
     writing: Mutex<()>,
-    /// A file has found no space since [`Self::or_release`] last looked.
-    lacks_space: AtomicBool,
 }
 
 /// The index files that have yet to be written.
@@ -47,6 +42,8 @@ struct Queue {
     oldest: SegmentId,
     /// The last attempt has failed, and no file was queued since.
     has_failed: bool,
+    /// A file has found no space since [`IndexWriter::or_release`] last looked.
+    lacks_space: bool,
 }
 
 /// A sealed segment, and the index of each group that wrote to it, starting with group 0.
@@ -98,7 +95,6 @@ impl IndexWriter {
             finishing: Mutex::default(),
             queue: Mutex::default(),
             writing: Mutex::default(),
-            lacks_space: AtomicBool::new(false),
         }
     }
 
@@ -167,8 +163,9 @@ impl IndexWriter {
         let release = |writer: &mut Writer| {
             writer.stream.health.check_poison().is_ok() && writer.space.file_pool.release_all()
         };
-        let is_released = self.lacks_space.swap(false, Ordering::Relaxed)
-            && writer.map_or_else(|| release(&mut self.core.slow_writer()), release);
+        let lacks_space = std::mem::take(&mut lock(&self.queue).lacks_space);
+        let is_released =
+            lacks_space && writer.map_or_else(|| release(&mut self.core.slow_writer()), release);
         if is_released { write(self) } else { result }
     }
 
@@ -259,12 +256,9 @@ impl IndexWriter {
                 let path = self.core.fs.file_path(Dir::Root, &index_name(segment.id()));
                 return Err(Error::io("record damage in", path, e));
             }
-            Err(e) => {
-                report(&*self.core.fs, "write index files", &e);
-                return Ok(false);
-            }
+            Err(ref e) => report(&*self.core.fs, "write index files", e),
         }
-        Ok(true)
+        Ok(written.is_ok())
     }
 
     fn write(&self, segment: &Segment, bytes: &[u8]) -> io::Result<()> {
@@ -283,7 +277,7 @@ impl IndexWriter {
             self.core.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
         });
         if let Err(e) = &written {
-            self.lacks_space.fetch_or(is_full(e), Ordering::Relaxed);
+            lock(&self.queue).lacks_space |= is_full(e);
             // The first error is reported, and the next attempt removes a leftover.
             let _ = self.core.fs.unlink(Dir::Tmp, &name);
         } else if segment.is_unlinked() {

@@ -39,9 +39,8 @@ pub(crate) fn quarantine_segments(fs: &dyn Fs, segments: &BTreeSet<SegmentId>) -
     for &id in segments {
         quarantine_file(fs, Dir::Root, &segment_name(id))?;
     }
-    let path = fs.dir_path(Dir::Quarantine);
     // DURABILITY: the new names, before State records the corruption and releases the originals.
-    fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", path, e))
+    fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", fs.dir_path(Dir::Quarantine), e))
 }
 
 /// Hard-links a file into `quarantine/`, or copies it if linking fails. Returns its name there,

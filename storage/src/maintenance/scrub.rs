@@ -118,7 +118,7 @@ impl Progress {
         let has_segment = self.next_segment(core).is_some();
         let now = Instant::now();
         let may_scrub = core.options.scrub_rate > 0 && self.paused_until <= now + PAUSE;
-        has_retries || may_scrub && (has_segment || self.snapshots.is_due(core, now))
+        has_retries || may_scrub && (has_segment || self.snapshots.next_due(core, now).is_some())
     }
 
     /// Returns the sealed segment to scrub next, if any is due.
@@ -293,16 +293,13 @@ impl<'a> Scrubber<'a> {
             }
         }
         metrics::scrubbed(scan.offset - counted);
-        if let Some(damage) = damage {
-            return Err(damage);
-        }
-        if scan.offset >= end {
+        if damage.is_none() && scan.offset >= end {
             segment.verified.trust_all();
             if self.core.options.read_mode == ReadMode::Mapped {
                 segment.allow_mapping();
             }
         }
-        Ok(())
+        damage.map_or(Ok(()), Err)
     }
 
     /// Reads the live entries among a batch's damaged payloads, which records them as faulty.
@@ -310,9 +307,8 @@ impl<'a> Scrubber<'a> {
         for log in self.logs() {
             let version = log.version();
             let live = version.state.first..version.state.next;
-            let ids = bad.iter().filter(|bad| bad.number == log.number).map(|bad| bad.id);
-            for id in ids.filter(|id| live.contains(&id.index)) {
-                if version.index.id(id.index) == Some(id) {
+            for id in bad.iter().filter(|bad| bad.number == log.number).map(|bad| bad.id) {
+                if live.contains(&id.index) && version.index.id(id.index) == Some(id) {
                     // The read is expected to fail, and only its record of the fault matters.
                     let _ = log.read(&version, id.index);
                 }

@@ -7,7 +7,7 @@
 
 use std::{
     ops::RangeInclusive,
-    sync::{PoisonError, RwLockReadGuard, TryLockError},
+    sync::{PoisonError, RwLockReadGuard},
 };
 
 use super::Deleter;
@@ -87,10 +87,9 @@ impl Deleter {
         if late.is_empty() {
             return Ok(None);
         }
-        let guard = match self.late_marks.try_read() {
-            Ok(guard) => guard,
-            Err(TryLockError::WouldBlock) if wait == Wait::No => return Err(Error::WouldBlock),
-            Err(_) => self.late_marks.read().unwrap_or_else(PoisonError::into_inner),
+        let guard = match wait {
+            Wait::No => if_free(self.late_marks.try_read()).ok_or(Error::WouldBlock)?,
+            _ => self.late_marks.read().unwrap_or_else(PoisonError::into_inner),
         };
         for (log, mark) in late {
             self.core.snapshots.of_group(log.number).open(mark.id)?;

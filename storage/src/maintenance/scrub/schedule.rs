@@ -73,20 +73,16 @@ impl Schedule {
         let find = |id| sealed.binary_search_by_key(&id, &id_of).ok().map(|at| &sealed[at]);
         let seen = sealed.partition_point(|segment| Some(id_of(segment)) <= self.newest);
         self.young.extend(sealed[seen..].iter().map(|segment| (now, id_of(segment))));
-        while let Some(&(at, id)) = self.young.front()
-            && (!self.is_outpaced || now.duration_since(at) >= BUSY_AGE_MIN)
-        {
-            self.young.pop_front();
+        let is_old = |at: Instant| !self.is_outpaced || now - at >= BUSY_AGE_MIN;
+        while let Some((_, id)) = self.young.pop_front_if(|(at, _)| is_old(*at)) {
             // Damage may have made it due earlier.
             if !self.scrubbed_at.contains_key(&id) {
                 self.due.insert(id);
             }
         }
         self.newest = self.newest.max(sealed.last().map(&id_of));
-        while let Some(&(at, id)) = self.postponed.front()
-            && now.duration_since(at) >= RETRY_INTERVAL
-        {
-            self.postponed.pop_front();
+        let is_retried = |at: Instant| now - at >= RETRY_INTERVAL;
+        while let Some((_, id)) = self.postponed.pop_front_if(|(at, _)| is_retried(*at)) {
             self.make_due(id);
         }
         while let Some(&(at, id)) = self.oldest_first.first()

@@ -47,12 +47,8 @@ impl SnapshotScrubber {
         true
     }
 
-    pub(super) fn is_due(&mut self, core: &Core, now: Instant) -> bool {
-        self.next_due(core, now).is_some()
-    }
-
     /// Advances to the next group whose snapshot is due.
-    fn next_due<'a>(&mut self, core: &'a Core, now: Instant) -> Option<Turn<'a>> {
+    pub(super) fn next_due<'a>(&mut self, core: &'a Core, now: Instant) -> Option<Turn<'a>> {
         let logs = core.logs();
         (0..logs.len().min(GROUPS_PER_TURN)).find_map(|_| {
             self.position %= logs.len();
@@ -81,7 +77,7 @@ fn marked(log: &PublishedLog) -> Option<EntryId> {
 }
 
 /// One turn of one snapshot.
-struct Turn<'a> {
+pub(super) struct Turn<'a> {
     core: &'a Core,
     log: Weak<PublishedLog>,
     id: EntryId,
