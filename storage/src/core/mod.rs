@@ -267,7 +267,7 @@ impl Core {
 
 impl Writer {
     pub(crate) fn reclaimed(&self) -> Reclaimed {
-        Reclaimed { oldest: self.stream.chain()[0].id(), pass_count: self.space.pass_count() }
+        Reclaimed { oldest: self.stream.chain()[0].id(), pass_count: self.space.pass_count }
     }
 
     /// Whether work that can wait may take disk space, such as preallocation.

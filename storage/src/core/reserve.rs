@@ -72,9 +72,9 @@ pub(crate) struct SpaceReserve {
     /// Reset when the disk is no longer full.
     full: FullDiskUse,
     /// The number of passes that have ended, without those for borrowing batches.
-    pass_count: u64,
+    pub(crate) pass_count: u64,
     /// A hold has prevented the last of them.
-    was_pass_held: bool,
+    pub(crate) was_pass_held: bool,
     /// The background worker is zero-filling the active segment, so extending it would wait.
     pub(crate) is_filling: bool,
 }
@@ -171,7 +171,7 @@ impl SpaceReserve {
             state_len: self.state_len,
             block: self.block,
             base_len: self.ballast.base_len,
-            standby_len: self.ballast.standby_len(),
+            standby_len: self.ballast.standby_len,
             can_rewrite: stream.active().header.format.can_rewrite(),
         }
     }
@@ -273,10 +273,9 @@ impl SpaceReserve {
         self.record_garbage(written);
         self.full.standby_used = self.full.standby_used.map(|used| used + batch);
         self.full.pass_allowance = self.full.pass_allowance.saturating_sub(written);
+        let fits = |used| used <= self.layout(stream).standby_capacity();
         debug_assert!(
-            self.full
-                .standby_used
-                .is_none_or(|used| used <= self.layout(stream).standby_capacity()),
+            self.full.standby_used.is_none_or(fits),
             "the other standby file is too short for {:?}",
             self.full
         );
@@ -332,7 +331,7 @@ impl SpaceReserve {
             SpaceClass::Vote
                 if request.len.reserved > 0 && self.competes_on_full_disk(request.class) =>
             {
-                self.claim_for_entries(stream, request.without_growth())
+                self.claim_for_entries(stream, request)
             }
             SpaceClass::Vote | SpaceClass::Trim | SpaceClass::Reclaim => {
                 self.claim_for_metadata(stream, request)
@@ -346,9 +345,7 @@ impl SpaceReserve {
                 let cause = io::Error::new(ErrorKind::StorageFull, Reclaiming);
                 Err(Error::io("write to", self.fs.root(), cause))
             }
-            SpaceClass::Rewrite | SpaceClass::Entries => {
-                self.claim_for_entries(stream, request.without_growth())
-            }
+            SpaceClass::Rewrite | SpaceClass::Entries => self.claim_for_entries(stream, request),
         }
     }
 
@@ -373,7 +370,7 @@ impl SpaceReserve {
         let grows_in_place = stream.growth_for(len, keep_free).is_some();
         let extends_pool = len.with_reserved() > self.layout(stream).pool_step();
         if extends_pool || !grows_in_place {
-            self.check_space(self.missing_len(stream, request))?;
+            self.check_demand(stream, request)?;
             self.restock_pool(stream, len.with_reserved())?;
         }
         let room = self.or_release(|_| {
@@ -391,9 +388,8 @@ impl SpaceReserve {
     /// Finds room for a rewrite during a pass.
     fn claim_for_rewrite(&mut self, stream: &mut Stream, len: WriteLen, keep: u64) -> Result<Room> {
         if !self.complete_standby(stream) {
-            return Err(
-                self.no_room("the reserve for rewrites is used up; trim the oldest entries")
-            );
+            let cause = "the reserve for rewrites is used up; trim the oldest entries";
+            return Err(self.no_room(cause));
         }
         self.room_from_pool(stream, len, keep)
     }
@@ -403,7 +399,8 @@ impl SpaceReserve {
         loop {
             let room = self.or_release(|_| stream.room(len, keep));
             let is_full = matches!(room, Err(Error::Full { .. }));
-            let drawn = if is_full { self.ballast.draw_from_pool() } else { 0 };
+            let drawn =
+                if is_full { self.ballast.draw_from_pool(self.ballast.base_len) } else { 0 };
             if drawn == 0 {
                 return room;
             }
@@ -482,7 +479,7 @@ impl SpaceReserve {
     fn resize_segments(&self, stream: &mut Stream) {
         let format = stream.active().header.format;
         let len_min = format.segment_len_min(self.state_len, stream.options.large_segment_size);
-        stream.set_segment_len_min(len_min);
+        stream.sizing.set_len_min(len_min);
     }
 
     // ---- rotation

@@ -69,27 +69,16 @@ pub(crate) enum DiskEvent {
     GrowthFits,
 }
 
-/// The facts outside of [`DiskState`] that can make another pass worthwhile.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Circumstances {
-    pub(crate) is_held: bool,
-    /// The spare bytes in the ballast.
-    pub(crate) spare: i64,
-    /// Whether the caller is willing to repeat a pass that has failed.
-    pub(crate) retries_errors: bool,
-}
-
 impl DiskState {
     /// The table of transitions.
     #[must_use]
     pub(crate) const fn after(self, event: DiskEvent) -> Self {
         use DiskEvent as Event;
         match (self, event) {
-            (Self::Available, Event::BallastShort) | (Self::Tight, Event::ShrinkConsidered) => {
-                Self::Low
-            }
+            (Self::Available, Event::BallastShort) => Self::Low,
             (Self::Low, Event::BallastComplete) => Self::Available,
             (Self::Available | Self::Low, Event::GrowthLimited) => Self::Tight,
+            (Self::Tight, Event::ShrinkConsidered) => Self::Low,
             (Self::Available | Self::Low | Self::Tight, Event::AllocationFailed) => Self::Full,
             (_, Event::PassBegan) => Self::Reclaiming { is_outdated: false },
             (Self::Reclaiming { .. }, Event::Changed) => Self::Reclaiming { is_outdated: true },
@@ -116,13 +105,16 @@ impl DiskState {
 
     /// Whether a pass may free space. If so, the worker runs one, and writes that do not fit wait
     /// for it. Otherwise the worker rests.
-    pub(crate) const fn needs_pass(self, now: Circumstances) -> bool {
+    ///
+    /// `spare` is the spare bytes in the ballast, and `retries_errors` whether the caller is
+    /// willing to repeat a pass that has failed.
+    pub(crate) const fn needs_pass(self, is_held: bool, spare: i64, retries_errors: bool) -> bool {
         match self {
             Self::Available | Self::Low | Self::Tight | Self::Exhausted(_) => false,
             Self::Full | Self::Reclaiming { .. } => true,
-            Self::Blocked(Obstacle::Hold) => !now.is_held,
-            Self::Blocked(Obstacle::Space(spare)) => now.spare > spare,
-            Self::Blocked(Obstacle::Error) => now.retries_errors,
+            Self::Blocked(Obstacle::Hold) => !is_held,
+            Self::Blocked(Obstacle::Space(too_few)) => spare > too_few,
+            Self::Blocked(Obstacle::Error) => retries_errors,
         }
     }
 }

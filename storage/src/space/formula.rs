@@ -77,8 +77,7 @@ impl Options {
         let segment_size = self.segment_size.clamp(SEGMENT_SIZE_MIN, SEGMENT_SIZE_MAX);
         let large_segment_size = self.large_segment_size.min(SEGMENT_SIZE_MAX);
         let mut sizing = Sizing::new(segment_size.next_multiple_of(PAGE), 0);
-        let len_min = format.segment_len_min(state_len, large_segment_size);
-        sizing.set_len_min(len_min);
+        sizing.set_len_min(format.segment_len_min(state_len, large_segment_size));
         let layout = Layout {
             segment_len: sizing.segment_len,
             state_len,

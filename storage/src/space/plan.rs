@@ -65,7 +65,7 @@ pub(crate) enum Free {
     Ample,
 }
 
-/// The next step.
+/// The next step, or why there is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Move the live entries of this sealed segment to the active one.
@@ -79,14 +79,11 @@ pub(crate) enum Action {
     /// This segment is due, but trims may empty it first.
     Postpone(SegmentUsage),
     Done,
-    Refuse(Refusal),
-}
-
-/// Why a goal cannot be reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+    /// A hold prevents the goal.
     Held,
+    /// No pass on the full disk would gain enough.
     TooLittleGarbage,
+    /// A small log has no room to shrink.
     NoRoomForCopy,
 }
 
@@ -125,24 +122,21 @@ pub(crate) fn usable_budget(wanted: u64, free: u64, segment_len: u64) -> u64 {
 impl Usage {
     /// The next step toward `goal`.
     pub(crate) fn plan(&self, goal: Goal) -> Action {
-        let has_dead = !self.split().0.is_empty();
         match goal {
             Goal::Tidy { can_wait, postponed } => self.tidy(can_wait, postponed),
             // Below twice the limit, the worker can catch up without the writers.
             Goal::CatchUp if !self.is_behind() => Action::Done,
             Goal::CatchUp => self.due().map_or(Action::Done, Action::Rewrite),
-            Goal::Release if has_dead && self.has_new_garbage => Action::Release,
+            Goal::Release if self.has_new_garbage && !self.split().0.is_empty() => Action::Release,
             Goal::Release => Action::Done,
             Goal::Shrink { has_room } => match self.shrink() {
                 Action::Done => Action::Done,
                 // A failed rotation would make the disk count as full.
-                _ if !has_room => Action::Refuse(Refusal::NoRoomForCopy),
+                _ if !has_room => Action::NoRoomForCopy,
                 action => action,
             },
             // Rewrites would use up the pool without freeing a segment.
-            Goal::Resume(disk) | Goal::Borrow(disk, _) if disk.is_held => {
-                Action::Refuse(Refusal::Held)
-            }
+            Goal::Resume(disk) | Goal::Borrow(disk, _) if disk.is_held => Action::Held,
             Goal::Resume(disk) => self.resume(disk),
             Goal::Borrow(_, 0) => Action::Done,
             Goal::Borrow(disk, len) => self.borrow(disk, len),
@@ -208,9 +202,7 @@ impl Usage {
         }
         match disk.free {
             Free::TooLittle if self.is_oversized() => Action::Seal,
-            Free::TooLittle => {
-                self.measurable().map_or(Action::Refuse(Refusal::TooLittleGarbage), Action::Measure)
-            }
+            Free::TooLittle => self.measurable().map_or(Action::TooLittleGarbage, Action::Measure),
             Free::Enough | Free::Ample => Action::Done,
         }
     }
@@ -221,7 +213,7 @@ impl Usage {
             return Action::Release;
         }
         let step = self.pass_step(disk, |pass| pass.gain() + dead_len > len);
-        step.unwrap_or(Action::Refuse(Refusal::TooLittleGarbage))
+        step.unwrap_or(Action::TooLittleGarbage)
     }
 
     /// What a pass may cost the pool beside its gain. The copies may be longer than estimated. If the

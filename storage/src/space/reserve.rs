@@ -91,10 +91,7 @@ impl Layout {
         match class {
             SpaceClass::Vote => votes,
             SpaceClass::Trim => votes.midpoint(all),
-            SpaceClass::Reclaim
-            | SpaceClass::Rewrite
-            | SpaceClass::Borrowing
-            | SpaceClass::Entries => all,
+            _ => all,
         }
     }
 
@@ -106,15 +103,10 @@ impl Layout {
         // Large slots leave room for votes. Those leave room for batches that trim, which may have
         // to lengthen a slot too, or to create a group.
         let trims = self.trim_room();
+        let for_votes = if growth > VOTE_GROWTH_MAX { 2 * trims } else { trims };
         let needed = match class {
-            SpaceClass::Vote | SpaceClass::Entries if growth > VOTE_GROWTH_MAX => {
-                trims + used.max(2 * trims)
-            }
-            SpaceClass::Vote | SpaceClass::Entries => trims + used.max(trims),
-            SpaceClass::Trim
-            | SpaceClass::Reclaim
-            | SpaceClass::Rewrite
-            | SpaceClass::Borrowing => trims.max(used + trims / 2),
+            SpaceClass::Vote | SpaceClass::Entries => trims + used.max(for_votes),
+            _ => trims.max(used + trims / 2),
         };
         self.standby_capacity() >= needed
     }

@@ -31,13 +31,13 @@ pub(crate) struct Sizing {
     /// The position from which data counts toward the growth of files.
     growth_start: u64,
     /// Each snapshot for which the log has given up space holds a clone while it is being written.
+    /// The log then takes only the space that it needs.
     pub(crate) claims: Arc<()>,
 }
 
 impl Sizing {
     pub(crate) fn new(segment_size: u64, sealed_len: u64) -> Self {
-        let segment_len = segment_size;
-        Self { segment_size, segment_len, sealed_len, ..Self::default() }
+        Self { segment_size, segment_len: segment_size, sealed_len, ..Self::default() }
     }
 
     /// Makes segments long enough to hold `data_len` bytes before their reserve.

@@ -156,7 +156,7 @@ impl Model {
         match usage.plan(Goal::Resume(FullDisk { free: self.free(disk), spare, is_held: false })) {
             Action::Rewrite(source) => self.rewrite(&Disk { left: source.live, ..disk.clone() }),
             Action::Seal | Action::Release => Some(self.rotate(disk.clone())),
-            Action::Done | Action::Refuse(_) => None,
+            Action::Done | Action::Held | Action::TooLittleGarbage | Action::NoRoomForCopy => None,
             Action::Postpone(_) => unreachable!("a full disk does not wait"),
             Action::Measure(_) => unreachable!("the model's sizes are exact"),
         }
@@ -383,7 +383,12 @@ fn apply(usage: &Usage, goal: Goal) -> Option<Usage> {
             (source.live, usage.active().end + source.live > usage.layout.segment_len)
         }
         Action::Seal | Action::Release => (0, true),
-        Action::Measure(_) | Action::Postpone(_) | Action::Done | Action::Refuse(_) => return None,
+        Action::Measure(_)
+        | Action::Postpone(_)
+        | Action::Done
+        | Action::Held
+        | Action::TooLittleGarbage
+        | Action::NoRoomForCopy => return None,
     };
     if rotates {
         after.segments.drain(..usage.split().0.len());

@@ -42,12 +42,12 @@ pub(crate) struct Ballast {
     fs: Arc<dyn Fs>,
     standby: [BallastFile; 2],
     /// The length of both standby files, also while one of them is the active segment.
-    standby_len: u64,
+    pub(crate) standby_len: u64,
     /// The length of a standby file if State is small, and of a step by which the pool shrinks.
     pub(crate) base_len: u64,
     pool: BallastFile,
     /// The part of the pool that is kept for renames and reflink copies.
-    rename_len: u64,
+    pub(crate) rename_len: u64,
 }
 
 impl Ballast {
@@ -56,9 +56,8 @@ impl Ballast {
         let [first, second, pool] = NAMES.map(|name| BallastFile::new(fs, name));
         let for_copies = if fs.has_reflinks() { reflink_len(base_len) } else { 0 };
         let rename_len = (fs.rename_space() + for_copies).next_multiple_of(PAGE);
-        let fs = Arc::clone(fs);
         let standby = [first, second];
-        Self { fs, standby, standby_len: base_len, base_len, pool, rename_len }
+        Self { fs: Arc::clone(fs), standby, standby_len: base_len, base_len, pool, rename_len }
     }
 
     /// The length of the standby files in a closed directory, if it has both. If not, one may be the
@@ -82,10 +81,6 @@ impl Ballast {
         let lens = self.standby.iter().map(BallastFile::len).filter(|len| *len > 0);
         self.standby_len = lens.min().unwrap_or(self.base_len);
         true
-    }
-
-    pub(crate) const fn standby_len(&self) -> u64 {
-        self.standby_len
     }
 
     /// The number of standby files that are available.
@@ -176,16 +171,11 @@ impl Ballast {
         self.pool.shrink(target);
     }
 
-    /// Frees a part of the pool and returns its length: 0 if only the space for renames is left.
-    pub(crate) fn draw_from_pool(&mut self) -> u64 {
+    /// Frees up to `len` bytes of the pool, but not the space for renames. Returns how many.
+    pub(crate) fn draw_from_pool(&mut self, len: u64) -> u64 {
         let before = self.pool.len();
-        self.pool.shrink(before.saturating_sub(self.base_len).max(self.rename_len));
+        self.pool.shrink(before.saturating_sub(len).max(self.rename_len));
         before - self.pool.len()
-    }
-
-    /// Frees as much of the pool as a standby file takes, if it has that much.
-    pub(crate) fn draw_for_segment(&mut self) {
-        self.pool.shrink(self.pool.len().saturating_sub(self.standby_len).max(self.rename_len));
     }
 
     /// Shrinks the pool until `allocate` succeeds, and takes back the rest before another process
@@ -193,15 +183,11 @@ impl Ballast {
     pub(crate) fn pay_from_pool(&mut self, mut allocate: impl FnMut(&mut Self) -> bool) -> bool {
         let before = self.pool.len();
         let mut is_paid = allocate(self);
-        while !is_paid && self.draw_from_pool() > 0 {
+        while !is_paid && self.draw_from_pool(self.base_len) > 0 {
             is_paid = allocate(self);
         }
         self.grow_pool_toward(before);
         is_paid
-    }
-
-    pub(crate) const fn rename_len(&self) -> u64 {
-        self.rename_len
     }
 
     /// Frees the space for renames, runs `call`, and takes back what that has not used. Returns
@@ -229,22 +215,17 @@ impl Ballast {
 
     /// A zero-filled standby file for the next segment.
     pub(crate) fn take_standby(&mut self) -> Option<BlankFile> {
+        let len = self.standby_len;
         let had_file = self.standby_count() > 0;
         let blank = self.standby.iter_mut().find_map(BallastFile::take).or_else(|| {
             // On a full disk, a file with shared blocks can be neither cleared nor created again.
-            let len = self.standby_len;
             let grow = |it: &mut Self| it.standby[0].grow(len).is_ok();
             let is_replaced = had_file
                 && self.standby_count() == 0
                 && self.pay_from_pool(|it| it.with_rename_space(grow).unwrap_or(false));
             is_replaced.then(|| self.standby[0].take())?
         })?;
-        debug_assert!(
-            blank.len >= self.standby_len,
-            "a standby file has {} bytes instead of {}",
-            blank.len,
-            self.standby_len
-        );
+        debug_assert!(blank.len >= len, "a standby file has {} bytes instead of {len}", blank.len);
         Some(blank)
     }
 
@@ -279,7 +260,7 @@ impl Ballast {
         let Err(e) = result else { return Ok(()) };
         // Freeing space would not lift a limit on the size of one file.
         let is_file_limit = e.kind() == io::ErrorKind::FileTooLarge;
-        let e = Error::io("reserve space in", self.fs.root().join(Dir::Tmp.name()), e);
+        let e = Error::io("reserve space in", self.fs.dir_path(Dir::Tmp), e);
         if matches!(e, Error::Full { .. }) && !is_file_limit {
             return Err(e);
         }

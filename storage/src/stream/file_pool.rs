@@ -47,7 +47,7 @@ pub(crate) struct FilePool {
     /// The length of the longest file that is worth keeping; 0 in a small log.
     pub(crate) file_len_max: u64,
     /// Files that are ready for use. The last one is used first.
-    ready: Vec<BlankFile>,
+    pub(crate) ready: Vec<BlankFile>,
     /// Files of trimmed segments, oldest first.
     waiting: Vec<TrimmedFile>,
     /// The file that the background worker is preparing. The worker writes to a clone without a
@@ -119,11 +119,6 @@ impl FilePool {
     /// Whether the file of the trimmed `segment` is waiting to be recycled.
     pub(crate) fn has(&self, segment: &Weak<Segment>) -> bool {
         self.waiting.iter().any(|file| Arc::as_ptr(&file.segment) == segment.as_ptr())
-    }
-
-    /// Adds a prepared file.
-    pub(crate) fn put(&mut self, blank: BlankFile) {
-        self.ready.push(blank);
     }
 
     /// Moves a trimmed segment's file to `tmp/` for recycling.
@@ -219,8 +214,7 @@ impl FilePool {
     /// Takes a file for the next segment, if one is available.
     pub(crate) fn take(&mut self) -> Option<BlankFile> {
         let fs = Arc::clone(&self.fs);
-        let ready = self.ready.pop();
-        let blank = ready.or_else(|| reuse(&*fs, || self.take_recyclable()))?;
+        let blank = self.ready.pop().or_else(|| reuse(&*fs, || self.take_recyclable()))?;
         if let Err(e) = self.prepare(&blank) {
             tracing::warn!(name = blank.name, error = %e, "cannot use a prepared file; deleting it");
             remove(&*fs, &blank.name);

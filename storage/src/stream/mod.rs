@@ -60,7 +60,7 @@ pub(crate) struct Stream {
     offsets: WriteOffsets,
     /// The end of what the active segment held when it was renamed.
     initial_end: u64,
-    sizing: Sizing,
+    pub(crate) sizing: Sizing,
     pub(crate) health: Arc<Health>,
     /// The unsynced bytes at which writes wait: `Options::write_window`, or 0 after
     /// [`Self::require_sync`].

@@ -5,7 +5,7 @@
 //!             ╰ write offset            ╰ `Sizing::file_len` ╰ `Sizing::segment_len`
 //! ```
 
-use std::{io::ErrorKind, sync::Arc, time::Duration};
+use std::{io::ErrorKind, time::Duration};
 
 use super::{Stream, stall::IoSlot};
 use crate::{
@@ -108,11 +108,6 @@ impl Stream {
         reserve_after(self.end_of(len), self.segment_len())
     }
 
-    /// Lengthens the segments, from the active one on, so that they hold `len_min` bytes.
-    pub(crate) fn set_segment_len_min(&mut self, len_min: u64) {
-        self.sizing.set_len_min(len_min);
-    }
-
     /// The bytes of batches and markers that the log had when it was opened, or has written since.
     pub(crate) fn position(&self) -> u64 {
         self.sizing.position(self.written_len())
@@ -126,16 +121,7 @@ impl Stream {
 
     /// Whether the log has written enough to allocate whole segments, and to recycle their files.
     pub(crate) fn is_large(&self) -> bool {
-        self.next_file_len() == self.segment_len() && !self.is_yielding()
-    }
-
-    /// Makes the log take only the space that it needs, until the result is dropped.
-    pub(crate) fn yield_space(&self) -> Arc<()> {
-        Arc::clone(&self.sizing.claims)
-    }
-
-    pub(crate) fn is_yielding(&self) -> bool {
-        self.sizing.is_yielding()
+        self.next_file_len() == self.segment_len() && !self.sizing.is_yielding()
     }
 
     /// Makes the files grow like those of a new log again.
@@ -223,10 +209,7 @@ impl Stream {
     /// How much a write zero-fills if it finds no prepared space. It starts small, because the next
     /// sync has to flush the zeros too.
     fn zero_fill_len(&self) -> u64 {
-        if self.options.background {
-            return FILL_STEP;
-        }
-        FILL_LEN_MIN + self.written_len() / 4
+        if self.options.background { FILL_STEP } else { FILL_LEN_MIN + self.written_len() / 4 }
     }
 
     /// Like [`Self::check_room`], but extends the segment if the write needs that.
@@ -354,8 +337,7 @@ impl Stream {
                     needed += self.new_until(len.with_reserved()).saturating_sub(at);
                 }
             }
-            let zero_step =
-                if self.fills_active(end - at) { Some(self.zero_fill_len()) } else { None };
+            let zero_step = self.fills_active(end - at).then(|| self.zero_fill_len());
             return Room::AfterExtension(Extension { end: needed, synced_len, zero_step });
         }
         if synced_len > self.active().synced_len() {

@@ -226,7 +226,7 @@ impl PendingWrite<'_> {
             Prospect::InPass
         } else if is_attempt && is_long && space.has_any_new_garbage() {
             Prospect::AfterPass(Change::Outdating)
-        } else if is_freeing || space.has_new_garbage(stream) || space.was_pass_held() && !is_held {
+        } else if is_freeing || space.has_new_garbage(stream) || space.was_pass_held && !is_held {
             Prospect::AfterPass(Change::Large)
         // Nothing announces the end of an error, so each write gets one pass of its own.
         } else if space.needs_pass(stream, is_held, history.pass_count == 0) {
@@ -271,7 +271,7 @@ impl PendingWrite<'_> {
             active: active.id(),
             disk_len: active.disk_len(),
             credited: writer.throttle.credited,
-            pass_count: writer.space.pass_count(),
+            pass_count: writer.space.pass_count,
         };
         let waiters = &mut writer.space.waiters;
         if self.wait == Wait::No {

@@ -114,9 +114,8 @@ impl Wal {
         let indexes = Arc::new(IndexWriter::new(core.clone()));
         let deleter = Arc::new(Deleter::new(core.clone(), indexes.clone(), leftovers.clone()));
         let rotation = Arc::new(Rotation::new(core.clone(), deleter.clone(), indexes.clone()));
-        let preallocation = Arc::new(Preallocation::new(core.clone()));
-        let reclamation =
-            Arc::new(Reclamation::new(rotation.clone(), preallocation.clone(), indexes.clone()));
+        let preallocation = Arc::new(Preallocation::default());
+        let reclamation = Arc::new(Reclamation::new(rotation.clone(), preallocation.clone()));
         core.snapshots.set_owner(Arc::<Reclamation>::downgrade(&reclamation));
         Self {
             requests: Requests::new(rotation.clone(), reclamation.clone()),

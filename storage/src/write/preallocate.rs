@@ -36,28 +36,23 @@ const FILL_START_EIGHTHS: u64 = 3;
 const FILL_DEADLINE_SIXTEENTHS: u64 = 15;
 
 /// Prepares disk space before the writer needs it. It does its I/O without the writer lock.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Preallocation {
-    core: Arc<Core>,
     /// Locked while a thread works on the file for the next segment.
     preallocator: Mutex<Preallocator>,
 }
 
 impl Preallocation {
-    pub(super) fn new(core: Arc<Core>) -> Self {
-        Self { core, preallocator: Mutex::default() }
-    }
-
     /// See [`Preallocator::run`].
-    pub(super) fn run(&self, idle_after: Option<u64>) {
-        lock(&self.preallocator).run(&self.core, idle_after);
+    pub(super) fn run(&self, core: &Core, idle_after: Option<u64>) {
+        lock(&self.preallocator).run(core, idle_after);
     }
 
     /// Frees the space of a partial file, which the worker may have allocated just now.
-    pub(super) fn release(&self) {
+    pub(super) fn release(&self, core: &Core) {
         let _preallocator = lock(&self.preallocator);
         // An appender can outlive the directory lock, and its write then fails too.
-        let _ = self.core.snapshots.permit().run(|| Ok(release_partial(&self.core)));
+        let _ = core.snapshots.permit().run(|| Ok(release_partial(core)));
     }
 
     /// Stops the worker at its next [`Self::run`], until the result is dropped.
@@ -153,7 +148,7 @@ impl Preallocator {
         }
         let Writer { space, stream, .. } = &mut *core.writer();
         match space.file_pool.partial.take() {
-            Some(_) if next.len >= stream.segment_len() => space.file_pool.put(next),
+            Some(_) if next.len >= stream.segment_len() => space.file_pool.ready.push(next),
             partial => space.file_pool.partial = partial.and(Some(next)),
         }
         Ok(())
@@ -223,7 +218,7 @@ fn recycle_trimmed(core: &Core) -> Result<()> {
     let mut writer = core.writer();
     // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
     if blank.len >= writer.stream.segment_len() || writer.stream.has_large_syncs() {
-        writer.space.file_pool.put(blank);
+        writer.space.file_pool.ready.push(blank);
     } else if let Some(previous) = writer.space.file_pool.partial.replace(blank) {
         drop(writer);
         // DURABILITY: no sync: the next open deletes leftovers in tmp/.
@@ -280,11 +275,8 @@ fn fill_active(core: &Core) -> Result<()> {
     let from = segment.preallocated_len();
     let end = stream.offsets().end();
     let due = stream.segment_len().min(end + stream.reserve() + stream.zero_lead());
-    if from >= due || !stream.fills_active(0) {
-        return Ok(());
-    }
     let step = stream.zero_step();
-    if !stream.claim_zeros(step) {
+    if from >= due || !stream.fills_active(0) || !stream.claim_zeros(step) {
         return Ok(());
     }
     let size = stream.file_len_for(due);

@@ -59,10 +59,7 @@ use crate::{
     fs::{SyncPoint, lock_unpoisoned as lock},
     group::SpaceClass,
     layout::SegmentId,
-    maintenance::{
-        delete::{Deleter, old_snapshots::ALL_GROUPS},
-        index_files::IndexWriter,
-    },
+    maintenance::delete::{Deleter, old_snapshots::ALL_GROUPS},
     space::{
         Usage,
         plan::{Action, Goal},
@@ -87,7 +84,6 @@ enum Proof {
 pub(super) struct Reclamation {
     rotation: Arc<Rotation>,
     preallocation: Arc<Preallocation>,
-    indexes: Arc<IndexWriter>,
     /// Locked while a thread rewrites entries or deletes files to reclaim space.
     rewriter: Mutex<Rewriter>,
     /// The threads that wait for `rewriter`. The worker gives it up for them.
@@ -97,15 +93,10 @@ pub(super) struct Reclamation {
 }
 
 impl Reclamation {
-    pub(super) fn new(
-        rotation: Arc<Rotation>,
-        preallocation: Arc<Preallocation>,
-        indexes: Arc<IndexWriter>,
-    ) -> Self {
+    pub(super) fn new(rotation: Arc<Rotation>, preallocation: Arc<Preallocation>) -> Self {
         Self {
             rotation,
             preallocation,
-            indexes,
             rewriter: Mutex::default(),
             waiter_count: AtomicUsize::new(0),
             requested: Mutex::default(),
@@ -127,7 +118,7 @@ impl Reclamation {
     pub(super) fn run_step(&self, step: ReclaimStep) -> Result<()> {
         let core = self.rotation.core();
         if step == ReclaimStep::Pass {
-            self.preallocation.release();
+            self.preallocation.release(core);
         }
         let mut reclaimer = self.reclaimer();
         // An appender can outlive the directory lock.
@@ -260,9 +251,7 @@ impl<'a> Reclaimer<'a> {
         drop(writer);
         let result = if needs_proof { self.prove_releases(Proof::Marker) } else { Ok(()) };
         let next = self.deleter.delete_snapshots(groups, continues);
-        if let Some(next) = next {
-            marks.retain(|group, _| *group < next);
-        }
+        marks.retain(|group, _| next.is_none_or(|next| *group < next));
         self.core.writer().throttle.release_marks(&marks);
         (next, result)
     }
@@ -327,17 +316,14 @@ impl<'a> Reclaimer<'a> {
         let needs_marker = unproven.is_some_and(|seq| seq > writer.stream.offsets().marker_seq());
         drop(writer);
         // If no marker fits, the State of a new segment serves as the proof.
-        let rotates = proof == Proof::Rotation || needs_marker && !self.core.write_marker()?;
-        match (rotates, unproven) {
-            (true, _) => {
-                self.rotation.rotator().rotate_if_active(active, SpaceClass::Reclaim)?;
-                self.deleter.shorten_segments();
-                Ok(())
-            }
+        if proof == Proof::Rotation || needs_marker && !self.core.write_marker()? {
+            self.rotation.rotator().rotate_if_active(active, SpaceClass::Reclaim)?;
+            self.deleter.shorten_segments();
+        } else if unproven.is_some() {
             // DURABILITY: the marker, before the files are deleted.
-            (false, Some(_)) => self.rotation.sync(),
-            (false, None) => Ok(()),
+            self.rotation.sync()?;
         }
+        Ok(())
     }
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn replace_max(options: &Options) -> u64 {
 pub(crate) struct Rotation {
     core: Arc<Core>,
     deleter: Arc<Deleter>,
-    indexes: Arc<IndexWriter>,
+    pub(super) indexes: Arc<IndexWriter>,
     presence: PresenceCheck,
 }
 

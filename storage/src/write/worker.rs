@@ -101,7 +101,7 @@ impl Worker {
             wal.report("write an idle marker", write_idle_marker(wal));
         }
         wal.indexes.finish_rotations();
-        wal.preallocation.run(until_idle.is_zero().then_some(self.writes));
+        wal.preallocation.run(wal, until_idle.is_zero().then_some(self.writes));
         match self.tidy(wal, now) {
             Err(Error::Poisoned { .. }) => return Duration::MAX,
             result => wal.report("restore the active segment", result),
@@ -118,8 +118,9 @@ impl Worker {
     pub(crate) fn reclaim(&mut self, wal: &Wal) -> Result<()> {
         let now = self.advance_clock(AUDIT_INTERVAL);
         if self.record_writes(wal.write_count(), now) {
-            // The simulated time says nothing about the rate of these writes.
-            self.pacer.restart_period();
+            // The simulated time says nothing about the rate of these writes, so the log must not
+            // count as quiet in this period.
+            self.pacer.period = None;
         }
         self.tidy(wal, now)?;
         wal.reclaimer().reclaim(now)?;

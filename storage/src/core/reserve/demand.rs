@@ -24,12 +24,10 @@ impl SpaceReserve {
     pub(super) fn missing_len(&self, stream: &Stream, request: SpaceRequest) -> u64 {
         let mut layout = self.layout(stream);
         let mut for_standby = 0;
-        let mut for_segment = 0;
-        let mut entries = 0;
-        if request.class >= SpaceClass::Rewrite {
-            entries = request.len.with_reserved();
-            for_segment = segment_growth(stream, layout, request.len);
-        }
+        let has_entries = request.class >= SpaceClass::Rewrite;
+        let mut for_segment =
+            if has_entries { segment_growth(stream, layout, request.len) } else { 0 };
+        let entries = if has_entries { request.len.with_reserved() } else { 0 };
         let state_len = layout.state_len + request.state_growth;
         let resized = Layout { state_len, ..layout }.with_resized_standby();
         if request.state_growth > 0 && resized.standby_len > layout.standby_len {
@@ -45,7 +43,7 @@ impl SpaceReserve {
     ///
     /// # Errors
     /// `Full`. Any other failure is left to the call that needs the space.
-    pub(super) fn check_space(&mut self, len: u64) -> Result<()> {
+    fn check_space(&mut self, len: u64) -> Result<()> {
         if len == 0 {
             return Ok(());
         }
@@ -76,7 +74,7 @@ impl SpaceReserve {
         if self.restock(stream).is_err() {
             return Free::TooLittle;
         }
-        let wanted = self.waiters.demand().map_or(0, |request| self.missing_len(stream, request));
+        let wanted = self.waiters.demand.map_or(0, |request| self.missing_len(stream, request));
         let wanted = wanted.max(self.claimed_len);
         let least = self.layout(stream).resume_len().saturating_sub(stream.unused_len());
         let least = least.max(wanted);

@@ -58,9 +58,9 @@ impl SpaceReserve {
     /// The bytes of the rewrite pool and the active segment that remain once both standby files
     /// exist. Negative if they do not suffice for that.
     pub(crate) fn spare_len(&self, stream: &Stream) -> i64 {
-        let missing = (2 - self.ballast.standby_count() as u64) * self.ballast.standby_len();
+        let missing = (2 - self.ballast.standby_count() as u64) * self.ballast.standby_len;
         (self.ballast.pool_len() + stream.unused_len()).cast_signed()
-            - (missing + self.ballast.rename_len()).cast_signed()
+            - (missing + self.ballast.rename_len).cast_signed()
     }
 
     /// An upper bound for the bytes of live entries.
@@ -84,7 +84,7 @@ impl SpaceReserve {
     pub(super) fn pool_lead(&self, stream: &Stream, len: u64) -> (u64, u64) {
         // On a full disk, each write extends the pool itself.
         let len = if self.is_full() { len } else { len.max(self.reserved_len(stream)) };
-        if len == 0 && self.entry_len == 0 && self.ballast.standby_len() > EAGER_POOL_STANDBY_MAX {
+        if len == 0 && self.entry_len == 0 && self.ballast.standby_len > EAGER_POOL_STANDBY_MAX {
             return (0, 0);
         }
         let step = self.layout(stream).pool_step();
@@ -93,7 +93,8 @@ impl SpaceReserve {
         // The pool doubles with the entries, except in a small log, whose size matters more.
         let doubled = self.entry_len.saturating_sub(4 * step).min(room);
         let doubled = doubled.min(stream.options.segment_size);
-        (least, if self.is_full() || stream.is_yielding() { least } else { doubled.max(least) })
+        let saves_space = self.is_full() || stream.sizing.is_yielding();
+        (least, if saves_space { least } else { doubled.max(least) })
     }
 
     fn shrink_pool(&mut self, stream: &Stream) {
@@ -141,16 +142,14 @@ impl SpaceReserve {
             stream.offsets().end() + added <= layout.long_segment_len() || stream.grows_for(added);
         for segment in stream.chain() {
             let added = if fits && segment.sealed().is_none() { added } else { 0 };
-            pass.add(
-                data_len(stream, segment, layout.overhead()) + added,
-                segment.disk_len() + added,
-            );
+            let live = data_len(stream, segment, layout.overhead());
+            pass.add(live + added, segment.disk_len() + added);
         }
         if !fits {
             pass.add(added, added);
         }
         pass.limit(self.entry_len.saturating_add(added));
-        pass.pool_len() + self.ballast.rename_len()
+        pass.pool_len() + self.ballast.rename_len
     }
 
     pub(crate) fn has_both_standby_files(&self) -> bool {
@@ -168,7 +167,7 @@ impl SpaceReserve {
             return;
         }
         self.full.standby_used = used;
-        let is_standby = stream.active().preallocated_len() >= self.ballast.standby_len();
+        let is_standby = stream.active().preallocated_len() >= self.ballast.standby_len;
         stream.growth = if used.is_some() && is_standby { Growth::Fixed } else { Growth::AsNeeded };
     }
 
@@ -187,7 +186,7 @@ impl SpaceReserve {
         let layout = Layout { state_len, ..self.layout(stream) };
         // Only a complete pair can shrink, and the disk may have no room to complete it otherwise.
         // Another process can take what the pool gives up, so only a pass risks that.
-        let is_too_long = layout.with_resized_standby().standby_len < self.ballast.standby_len();
+        let is_too_long = layout.with_resized_standby().standby_len < self.ballast.standby_len;
         if is_too_long && self.disk.is_reclaiming() && !self.has_both_standby_files() {
             self.ballast.pay_from_pool(|ballast| ballast.create_standby(0).is_ok());
         }
@@ -197,7 +196,7 @@ impl SpaceReserve {
         if !self.has_both_standby_files() {
             return Ok(());
         }
-        let before = self.ballast.standby_len();
+        let before = self.ballast.standby_len;
         // A recycled segment may be longer, with space that belongs to the pool.
         self.ballast.resize_standby(before)?;
         let resized = Layout { standby_len: before, ..layout }.with_resized_standby();
@@ -211,7 +210,7 @@ impl SpaceReserve {
             self.check_reported_space((target + for_entries).saturating_sub(pool_len) + growth)?;
             self.ballast.grow_pool(target + for_entries)?;
             let grown = self.ballast.resize_standby(resized.standby_len);
-            if self.ballast.standby_len() == before {
+            if self.ballast.standby_len == before {
                 // A write repeats this attempt after each step, so it must not undo the pool's growth.
                 self.ballast.shrink_pool(pool_len);
             } else {

@@ -4,7 +4,7 @@ use super::{FullDiskUse, SpaceRequest, SpaceReserve};
 use crate::{
     directory::lacks_space,
     space::{
-        disk::{Circumstances, DiskEvent, DiskState, Obstacle},
+        disk::{DiskEvent, DiskState, Obstacle},
         plan::Free,
     },
     stream::{Growth, Stream},
@@ -15,14 +15,6 @@ impl SpaceReserve {
         self.disk
     }
 
-    pub(crate) const fn pass_count(&self) -> u64 {
-        self.pass_count
-    }
-
-    pub(crate) const fn was_pass_held(&self) -> bool {
-        self.was_pass_held
-    }
-
     /// Applies an event, and sets how the active segment may grow in the new state.
     pub(super) fn record(&mut self, stream: &mut Stream, event: DiskEvent) {
         let next = self.disk.after(event);
@@ -30,7 +22,7 @@ impl SpaceReserve {
             stream.growth = Growth::AsNeeded;
             if event == DiskEvent::AllocationFailed {
                 // A shorter write may end this state before the one that has caused it returns.
-                self.waiters.request_pass();
+                self.waiters.is_pass_requested |= !self.waiters.is_empty();
             }
             self.worker_wake.now();
         } else if self.is_full() && !next.is_full() {
@@ -87,8 +79,7 @@ impl SpaceReserve {
 
     /// See [`DiskState::needs_pass`].
     pub(crate) fn needs_pass(&self, stream: &Stream, is_held: bool, retries_errors: bool) -> bool {
-        let spare = self.spare_len(stream);
-        self.disk.needs_pass(Circumstances { is_held, spare, retries_errors })
+        self.disk.needs_pass(is_held, self.spare_len(stream), retries_errors)
     }
 
     /// Returns whether the disk has become tight since the last call.
@@ -100,7 +91,7 @@ impl SpaceReserve {
 
     /// Returns whether a write waits for a pass, and if so makes sure that the disk counts as full.
     pub(crate) fn enter_requested_pass(&mut self, stream: &mut Stream) -> bool {
-        let is_requested = self.waiters.is_pass_requested();
+        let is_requested = self.waiters.is_pass_requested;
         if is_requested {
             self.record(stream, DiskEvent::AllocationFailed);
         }

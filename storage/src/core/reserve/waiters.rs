@@ -122,13 +122,10 @@ impl Waiter {
     fn reserved_len(&self) -> u64 {
         let len = self.request.len;
         let may_fit = matches!(self.history.verdict, Verdict::None | Verdict::Room);
+        let is_reserved = may_fit && self.history.has_priority() && self.audits_left > 0;
         // A marker starts in a new block, and another write can change that alignment.
         let padded = len.batch as u64 + len.marker.map_or(0, |len| len as u64 + BLOCK_MAX);
-        if may_fit && self.history.has_priority() && self.audits_left > 0 {
-            padded + PAGE
-        } else {
-            0
-        }
+        if is_reserved { padded + PAGE } else { 0 }
     }
 }
 
@@ -143,8 +140,8 @@ pub(crate) struct Waiters {
     longest_len: u64,
     starved_count: usize,
     /// The largest request that has found no room, since the last pass began.
-    demand: Option<SpaceRequest>,
-    is_pass_requested: bool,
+    pub(super) demand: Option<SpaceRequest>,
+    pub(crate) is_pass_requested: bool,
 }
 
 impl Waiters {
@@ -174,7 +171,9 @@ impl Waiters {
             WaiterId::Call(_) => u64::MAX,
         };
         let waiter = Waiter { request, history, audits_left };
-        self.reserve(waiter);
+        self.starved_count += usize::from(waiter.is_starved());
+        self.reserved_len += waiter.reserved_len();
+        self.longest_len = self.longest_len.max(waiter.reserved_len());
         let replaced = self.all.insert(id, waiter);
         self.release(replaced);
         self.is_pass_requested |= history.verdict == Verdict::Pending;
@@ -205,13 +204,6 @@ impl Waiters {
         }
     }
 
-    fn reserve(&mut self, waiter: Waiter) {
-        let len = waiter.reserved_len();
-        self.starved_count += usize::from(waiter.is_starved());
-        self.reserved_len += len;
-        self.longest_len = self.longest_len.max(len);
-    }
-
     fn release(&mut self, waiter: Option<Waiter>) {
         self.starved_count -= usize::from(waiter.is_some_and(|waiter| waiter.is_starved()));
         self.reserved_len -= waiter.map_or(0, |waiter| waiter.reserved_len());
@@ -225,19 +217,6 @@ impl Waiters {
 
     pub(super) const fn has_starved(&self) -> bool {
         self.starved_count > 0
-    }
-
-    /// Requests a pass if any write waits.
-    pub(super) fn request_pass(&mut self) {
-        self.is_pass_requested |= !self.is_empty();
-    }
-
-    pub(crate) const fn is_pass_requested(&self) -> bool {
-        self.is_pass_requested
-    }
-
-    pub(super) const fn demand(&self) -> Option<SpaceRequest> {
-        self.demand
     }
 
     pub(super) fn record_demand(&mut self, request: SpaceRequest) {

@@ -2,13 +2,13 @@
 //! process exits at its first refusal.
 
 use super::*;
-use crate::space::disk::{Circumstances, DiskEvent, DiskState, Obstacle};
+use crate::space::disk::{DiskEvent, DiskState, Obstacle};
 
 /// Decides whether entries that do not fit wait for a pass.
 type Rule = fn(DiskState) -> bool;
 
 fn needs_pass(state: DiskState) -> bool {
-    state.needs_pass(Circumstances::default())
+    state.needs_pass(false, 0, false)
 }
 
 /// Visits every interleaving of an append, the steps of a pass and restarts. Returns a state in
@@ -68,12 +68,11 @@ fn a_full_disk_needs_a_pass_exactly_if_no_finished_one_has_seen_it_as_it_is() {
     let mut pending = vec![(DiskState::default(), false, false)];
     let mut seen = HashSet::new();
     while let Some((state, is_running, is_seen)) = pending.pop() {
-        let unchanged = Circumstances { is_held: true, ..Circumstances::default() };
         let is_needed = state.is_full() && (is_running || !is_seen);
-        assert_eq!(state.needs_pass(unchanged), is_needed, "{state:?}");
+        assert_eq!(state.needs_pass(true, 0, false), is_needed, "{state:?}");
         assert_eq!(state.is_reclaiming(), is_running);
         if let DiskState::Blocked(_) = state {
-            assert!(state.needs_pass(Circumstances { spare: 1, ..Circumstances::default() }));
+            assert!(state.needs_pass(false, 1, false));
         }
         let after = |&event| match event {
             PassBegan => (state.after(event), true, true),

@@ -41,9 +41,8 @@ pub(super) struct BallastFile {
 
 impl BallastFile {
     pub(super) fn new(fs: &Arc<dyn Fs>, name: &'static str) -> Self {
-        let fs = Arc::clone(fs);
         Self {
-            fs,
+            fs: Arc::clone(fs),
             name,
             file: None,
             len: 0,

@@ -172,7 +172,7 @@ impl Reclaimer<'_> {
         let is_released = self.core.writer().retention.has_unproven_segments();
         let needs_marker = action == Action::Release && is_released;
         self.prove_releases(if needs_marker { Proof::Marker } else { Proof::Rotation })?;
-        self.owner.indexes.finish_rotations();
+        self.rotation.indexes.finish_rotations();
         if runner == Runner::Pass {
             self.deleter.delete_segments(|_| true);
         }

@@ -31,7 +31,7 @@ const MILLIS_PER_SECOND: u64 = 1000;
 
 /// The writer's position, in bytes over all segments, at a point in time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WriterPosition {
+pub(in crate::write) struct WriterPosition {
     pub(super) position: u64,
     pub(super) at: Instant,
 }
@@ -41,6 +41,8 @@ pub(super) struct WriterPosition {
 pub(in crate::write) struct Pacer {
     pub(super) last_round: Option<WriterPosition>,
     pub(super) last_scan: Option<WriterPosition>,
+    /// The usual time between two scans, for the groups of the last round.
+    pub(super) scan_interval: Duration,
     pub(super) last_snapshot_check: Option<Instant>,
     /// The group at which the deletion of snapshots continues.
     pub(super) next_snapshot_group: GroupNumber,
@@ -52,7 +54,7 @@ pub(in crate::write) struct Pacer {
     /// The most bytes that may be written before the next scan, if that exceeds half a segment.
     pub(super) stride_max: u64,
     /// The start of the current [`PERIOD`].
-    pub(super) period: Option<WriterPosition>,
+    pub(in crate::write) period: Option<WriterPosition>,
     /// Whether a small log is in the middle of shrinking.
     pub(super) is_shrinking: bool,
     /// The number of writes after which an idle log had nothing left to shrink.
@@ -83,33 +85,28 @@ impl Pacer {
         let is_writing = self.last_round.is_some_and(|last| written(last) > 0);
         if let Some(last) = self.last_round.replace(now) {
             let elapsed_ms = u64::try_from((now.at - last.at).as_millis()).unwrap_or(u64::MAX);
-            let repaid = elapsed_ms.saturating_mul(DELETION_RATE) / MILLIS_PER_SECOND;
+            let len_at = |rate| elapsed_ms.saturating_mul(rate) / MILLIS_PER_SECOND;
             // Idle time saves up no credit. The writes do, for one round, because the application
             // can write far more than a burst while a round is busy rewriting.
-            let debt = self.deletion_debt.saturating_sub_unsigned(repaid).max(0);
+            let debt = self.deletion_debt.saturating_sub_unsigned(len_at(DELETION_RATE)).max(0);
             self.deletion_debt = debt.saturating_sub_unsigned(written(last).saturating_mul(2));
-            let earned =
-                written(last).max(elapsed_ms.saturating_mul(IDLE_RATE) / MILLIS_PER_SECOND);
+            let earned = written(last).max(len_at(IDLE_RATE));
             self.budget =
                 self.budget.saturating_add_unsigned(earned).min(segment_size.cast_signed());
         }
+        self.scan_interval = SCAN_INTERVAL + SCAN_PER_GROUP * groups;
         let stride =
             segment_size / SCANS_PER_SEGMENT + SCAN_BYTES_PER_GROUP * u64::from(groups - 1);
         let is_due = |last: WriterPosition| {
             let factor = if self.is_busy && is_writing { BUSY_SCAN_FACTOR } else { 1 };
             written(last) >= stride.min(self.stride_max.max(segment_size / 2))
-                || now.at - last.at >= factor * scan_interval(groups)
+                || now.at - last.at >= factor * self.scan_interval
         };
         let is_due = self.last_scan.is_none_or(is_due);
         if is_due && let Some(last) = self.last_scan.replace(now) {
             self.is_busy = rate(last, now) > segment_size;
         }
         is_due
-    }
-
-    /// Discards the current period, so that the log does not count as quiet in it.
-    pub(in crate::write) const fn restart_period(&mut self) {
-        self.period = None;
     }
 
     /// Returns the write rate of the period that ends now, if one does; see [`rate`].
@@ -126,8 +123,4 @@ fn rate(from: WriterPosition, to: WriterPosition) -> u64 {
     let written = u128::from(to.position.saturating_sub(from.position));
     let len = written * BUSY_FILL_TIME.as_micros() / (to.at - from.at).as_micros().max(1);
     u64::try_from(len).unwrap_or(u64::MAX)
-}
-
-pub(super) fn scan_interval(groups: u32) -> Duration {
-    SCAN_INTERVAL + SCAN_PER_GROUP * groups
 }

@@ -14,7 +14,7 @@ use crate::{
     space::{
         Usage,
         disk::Obstacle,
-        plan::{Action, Free, FullDisk, Goal, Refusal, small_len_max},
+        plan::{Action, Free, FullDisk, Goal, small_len_max},
     },
     stream::Stream,
 };
@@ -45,7 +45,7 @@ impl Reclaimer<'_> {
     /// Frees what can be freed for the writes that wait for a pass. Returns `None` if none does.
     pub(super) fn run_requested_pass(&mut self, now: Instant) -> Option<Result<()>> {
         // The first test spares `try_write` the lock for slow I/O.
-        let may_be_requested = self.core.writer().space.waiters.is_pass_requested();
+        let may_be_requested = self.core.writer().space.waiters.is_pass_requested;
         (may_be_requested && self.core.with_space(SpaceReserve::enter_requested_pass))
             .then(|| self.delete_and_run_pass(now))
     }
@@ -63,7 +63,7 @@ impl Reclaimer<'_> {
 
     /// Holds back entries and lets rewrites use the ballast. `begin` changes the state of the disk.
     pub(super) fn begin_pass(&mut self, begin: fn(&mut SpaceReserve, &mut Stream)) {
-        self.owner.indexes.finish_rotations();
+        self.rotation.indexes.finish_rotations();
         self.rewriter.source = None;
         self.core.with_space(begin);
     }
@@ -78,11 +78,9 @@ impl Reclaimer<'_> {
         });
         let stop = runs.find(|stop| !matches!(stop, Ok(Stop::Paused))).unwrap_or(Ok(Stop::Paused));
         let (result, advice) = match stop {
-            Ok(Stop::Planned(Action::Refuse(Refusal::Held))) => {
-                (Err(Obstacle::Hold), Some(HELD.to_owned()))
-            }
+            Ok(Stop::Planned(Action::Held)) => (Err(Obstacle::Hold), Some(HELD.to_owned())),
             _ if self.deleter.has_failed() => (Err(Obstacle::Error), Some(UNDELETED.to_owned())),
-            Ok(Stop::Planned(Action::Refuse(_))) => (basis, Some(NO_GARBAGE.to_owned())),
+            Ok(Stop::Planned(Action::TooLittleGarbage)) => (basis, Some(NO_GARBAGE.to_owned())),
             Ok(Stop::Planned(_)) => (basis, None),
             Ok(Stop::Unreadable(id)) => {
                 (Err(Obstacle::Error), describe_blocking_entry(self.core, id))
@@ -117,7 +115,7 @@ impl Reclaimer<'_> {
     fn plan_resumption(&mut self, basis: &mut Result<Free, Obstacle>) -> Action {
         self.deleter.await_closes();
         match self.plan_from(&Usage::measure(self.core), basis) {
-            (Action::Done | Action::Refuse(Refusal::TooLittleGarbage), true) => {
+            (Action::Done | Action::TooLittleGarbage, true) => {
                 // An estimate that is too high must not keep the disk full, or the pool long.
                 let mut usage = Usage::measure_exactly(self.core, &mut self.rewriter.row_lens);
                 usage.has_failed_read |= !self.limit_pool(&usage);

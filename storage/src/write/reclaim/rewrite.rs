@@ -262,14 +262,13 @@ impl Rewriter {
         if attempts.tries < TRIES || !(is_in_pass || Usage::measure(core).is_behind()) {
             return Ok(0);
         }
-        // The live copy of a refilled entry can be in another segment.
-        let segment_of = |faulty: &FaultRecord| faulty.segment().unwrap_or(from);
         // Skip the quarantine on a full disk: the quarantined file would keep occupying the space
         // that this rewrite is meant to free.
         if !is_in_pass {
             let faults =
                 live_ranges(core, from, 0).filter_map(|(log, _, live)| log.read_fault(live.start));
-            let segments: BTreeSet<SegmentId> = faults.map(|faulty| segment_of(&faulty)).collect();
+            // The live copy of a refilled entry can be in another segment.
+            let segments: BTreeSet<_> = faults.map(|it| it.segment().unwrap_or(from)).collect();
             quarantine::quarantine_segments(&*core.fs, &(&segments - &attempts.quarantined))?;
             attempts.quarantined.extend(segments);
         }

@@ -1,11 +1,11 @@
 //! Decides what the background worker reclaims in one of its rounds.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::{
     Pacer, Proof, Reclaimer,
     execute::{Budget, Runner, Stop},
-    pacer::{WriterPosition, scan_interval},
+    pacer::WriterPosition,
     usage::current_budget,
 };
 use crate::{
@@ -30,7 +30,6 @@ impl Reclaimer<'_> {
         let Writer { stream, groups, space, .. } = &*writer;
         let position = WriterPosition { position: stream.position(), at: now };
         let is_scan_due = pacer.advance(position, stream.segment_len(), groups.count());
-        let interval = scan_interval(groups.count());
         let is_pool_short = space.is_pool_short(stream);
         drop(writer);
 
@@ -38,14 +37,14 @@ impl Reclaimer<'_> {
             // If this fails, the write that needs the space finds the disk full.
             let _ = self.core.with_space(SpaceReserve::restock);
         }
-        let deleted = self.delete_paced(pacer, now, interval);
+        let deleted = self.delete_paced(pacer, now);
         let continues_trial = pacer.is_in_trial && pacer.budget > 0;
         let rewritten = if let Some(result) = self.run_requested_pass(now) {
             pacer.last_pass = Some(now);
             result
         } else if self.core.is_full() {
             // Without a waiting write, the trims of a scan interval share one pass.
-            if is_scan_due { self.run_pass_if_needed(pacer, now, interval) } else { Ok(()) }
+            if is_scan_due { self.run_pass_if_needed(pacer, now) } else { Ok(()) }
         } else if is_scan_due || self.rewriter.source.is_some() || continues_trial {
             self.tidy_unless_settled(pacer, now)
         } else {
@@ -62,11 +61,11 @@ impl Reclaimer<'_> {
     }
 
     /// Deletes obsolete files at the pacer's rate.
-    fn delete_paced(&self, pacer: &mut Pacer, now: Instant, interval: Duration) -> Result<()> {
+    fn delete_paced(&self, pacer: &mut Pacer, now: Instant) -> Result<()> {
         let needs_proof = self.core.writer().retention.has_unproven_segments();
         let mut result = if needs_proof { self.prove_releases(Proof::Marker) } else { Ok(()) };
         // Deleting snapshots lists their directory, which is slow with many groups.
-        if pacer.last_snapshot_check.is_none_or(|last| now - last >= interval) {
+        if pacer.last_snapshot_check.is_none_or(|last| now - last >= pacer.scan_interval) {
             pacer.last_snapshot_check = Some(now);
             result = result.and(self.delete_snapshots_paced(pacer));
         }
@@ -80,13 +79,9 @@ impl Reclaimer<'_> {
     }
 
     /// Runs a pass on a full disk, unless nothing has changed since the last one.
-    fn run_pass_if_needed(
-        &mut self,
-        pacer: &mut Pacer,
-        now: Instant,
-        interval: Duration,
-    ) -> Result<()> {
-        let has_paused = pacer.last_pass.is_none_or(|last| now - last >= RETRY_SCANS * interval);
+    fn run_pass_if_needed(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
+        let pause = RETRY_SCANS * pacer.scan_interval;
+        let has_paused = pacer.last_pass.is_none_or(|last| now - last >= pause);
         // Votes and slots make earlier ones garbage, but too slowly for a pass after each.
         let has_writes = self.core.write_count() != self.rewriter.writes_at_pass;
         if !(self.needs_pass(has_paused) || has_paused && has_writes) {

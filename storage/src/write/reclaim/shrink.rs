@@ -63,7 +63,7 @@ impl Reclaimer<'_> {
             usage.plan(Goal::Shrink { has_room: !lacks_space(&*core.fs, usage.copies_len()) })
         });
         pacer.is_shrinking = matches!(stop, Ok(Stop::Paused));
-        if matches!(stop, Err(_) | Ok(Stop::Planned(Action::Refuse(_)))) {
+        if matches!(stop, Err(_) | Ok(Stop::Planned(Action::NoRoomForCopy))) {
             pacer.shrunk_after = None;
         }
         stop.map(drop)
@@ -93,7 +93,7 @@ impl Reclaimer<'_> {
             // Without this, the files of a slow writer would soon look like those after a burst.
             stream.restart_growth();
             let spare_len = space.file_pool.disk_len() + space.ballast.pool_len();
-            let spare_len = spare_len.saturating_sub(space.ballast.rename_len());
+            let spare_len = spare_len.saturating_sub(space.ballast.rename_len);
             let slack = self.core.options.test_switches.shrink_slack.unwrap_or(SLACK);
             let is_due = usage.should_shrink(spare_len, slack, rate);
             if is_due {

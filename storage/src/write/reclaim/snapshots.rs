@@ -18,7 +18,7 @@ impl Owner for Reclamation {
             // A snapshot can outlive the directory lock.
             stream.health.check_poison().ok()?;
             space.file_pool.release_all();
-            Some(stream.yield_space())
+            Some(Arc::clone(&stream.sizing.claims))
         })?;
         let mut writer = None;
         let result = match effort {
@@ -83,7 +83,7 @@ impl Owner for Reclamation {
 impl Reclamation {
     fn reclaim_for_snapshot(&self, effort: Effort, len: u64) -> Result<()> {
         let core = self.rotation.core();
-        self.preallocation.release();
+        self.preallocation.release(core);
         let mut reclaimer = self.reclaimer();
         core.health.check_poison()?;
         if effort == Effort::Obsolete {

@@ -42,7 +42,7 @@ impl Rotator<'_> {
         let layout = space.layout(stream);
         if space.ballast.standby_count() == 0 {
             // A log that cannot vote or trim has no use for its rewrite pool.
-            space.ballast.draw_for_segment();
+            space.ballast.draw_from_pool(layout.standby_len);
             self.release_sealed_tails();
         }
         let long_standby = self.replace_rewrites(handover, layout);

@@ -149,7 +149,7 @@ fn an_index_file_gets_the_files_for_future_segments() {
         log.append_commands(1, [vec![7; 64 << 10]]).unwrap();
     }
     // The worker's other tasks free nothing.
-    log.wal().preallocation.run(None);
+    log.wal().preallocation.run(log.wal(), None);
     log.wal().deleter.delete_obsolete();
     assert!(spare_len(&log) > 0 && !fs.names(Dir::Root).contains(&name));
     fs.set_capacity(Some(fs.used()));

@@ -169,12 +169,8 @@ impl RewriteBatch {
             return Err(writer.stream.poison(why));
         };
         let len = bytes.len() as u64;
-        let appended = writer.append(NewBatch {
-            bytes: &mut bytes,
-            marker: None,
-            needs_tag: false,
-            is_wide: false,
-        })?;
+        let batch = NewBatch { bytes: &mut bytes, marker: None, needs_tag: false, is_wide: false };
+        let appended = writer.append(batch)?;
         let Writer { stream, tail, .. } = &mut *writer;
         for (item, records) in items.iter().zip(records.chunk_by(|a, b| a.number() == b.number())) {
             debug_assert_eq!(item.log.number, records[0].number(), "each item is another group");
