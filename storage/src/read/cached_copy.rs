@@ -9,7 +9,6 @@ use super::{
     published::PublishedLog,
 };
 use crate::{
-    batch::packed::LastBlock,
     batch::stored::StoredEntry,
     entry::Index,
     error::{Error, Result, unless_lost},
@@ -72,8 +71,6 @@ impl PublishedLog {
             *last = Some((segment.id(), self.region(segment, bytes.into(), offset)));
         }
         let bytes = last.as_ref().and_then(|(_, region)| payload.bytes_in(region, false));
-        let read =
-            |bytes| self.read_payload(segment, payload, Some(bytes), &mut LastBlock::default());
-        bytes.map(read).transpose()
+        bytes.map(|bytes| self.read_payload(segment, payload, Some(bytes))).transpose()
     }
 }

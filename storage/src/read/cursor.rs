@@ -16,6 +16,7 @@ use crate::{
     error::Result,
     group::index::{RowBounds, RowLocation},
     read::{
+        fetch::check_digest,
         header_cache::ParsedHeader,
         lookup::{PayloadRef, Region, RunLocation},
         published::PublishedLog,
@@ -160,15 +161,10 @@ impl RunCursor {
         let payload = self.payload(index);
         let bytes = payload.bytes_in(&self.payloads, self.copies);
         // The segment may not remember a batch that has just passed, and would read it again.
-        if self.is_batch_verified() {
-            return log.read_from_verified_batch(
-                &self.segment,
-                &payload,
-                bytes,
-                &mut self.last_block,
-            );
+        if !self.is_batch_verified() {
+            check_digest(&self.segment, &payload)?;
         }
-        log.read_payload(&self.segment, &payload, bytes, &mut self.last_block)
+        log.read_from_verified_batch(&self.segment, &payload, bytes, &mut self.last_block)
     }
 
     /// Converts a file offset to one in `payloads`. The result is out of bounds if it is not there.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::{
     batch::{Slot, stored::StoredEntry},
-    entry::{Entry, EntryId},
+    entry::{Entry, Index},
     envelope::{Decoder, Mode},
     error::{Error, Evidence, Reason, Result},
     group::Version,
@@ -26,8 +26,8 @@ impl PublishedLog {
         stored: StoredEntry,
         decoder: &mut LazyDecoder,
     ) -> Result<Entry> {
-        let id = stored.entry.id;
-        let fault = || self.record_fault(version, id.index, self.invalid_envelope(version, id));
+        let index = stored.entry.id.index;
+        let fault = || self.record_fault(version, index, self.invalid_envelope(version, index));
         self.try_decode(stored, decoder).ok_or_else(fault)
     }
 
@@ -56,7 +56,7 @@ impl PublishedLog {
     }
 
     /// Describes an invalid envelope, with the offset of the batch at which its index row starts.
-    fn invalid_envelope(&self, version: &Version, EntryId { index, .. }: EntryId) -> Error {
+    fn invalid_envelope(&self, version: &Version, index: Index) -> Error {
         match self.start_of_search(version, index) {
             Ok((segment, offset)) => {
                 let (reason, evidence) = (Reason::Envelope, Evidence::ValidChecksum);

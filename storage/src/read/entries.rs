@@ -36,17 +36,6 @@ pub struct Entries {
     reads_all_headers: bool,
 }
 
-impl Entries {
-    /// Like [`LogReader::id_at`](super::LogReader::id_at), for the version of the log that this
-    /// iterator reads.
-    ///
-    /// # Errors
-    /// `Trimmed`, `BeyondEnd`.
-    pub fn id_at(&self, index: Index) -> Result<EntryId> {
-        id_in(&self.published, &self.version, index)
-    }
-}
-
 impl fmt::Debug for Entries {
     /// Omits the buffers, which hold the application's data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -59,7 +48,7 @@ impl fmt::Debug for Entries {
 }
 
 impl Entries {
-    pub(super) fn new(
+    pub(crate) fn new(
         published: Arc<PublishedLog>,
         version: Arc<Version>,
         range: Range<Index>,
@@ -77,6 +66,15 @@ impl Entries {
             decoder: None,
             reads_all_headers: false,
         }
+    }
+
+    /// Like [`LogReader::id_at`](super::LogReader::id_at), for the version of the log that this
+    /// iterator reads.
+    ///
+    /// # Errors
+    /// `Trimmed`, `BeyondEnd`.
+    pub fn id_at(&self, index: Index) -> Result<EntryId> {
+        id_in(&self.published, &self.version, index)
     }
 
     /// Reads lone entries through their batch headers too, and so notices damage to those.

@@ -166,9 +166,7 @@ impl FaultyEntries {
         let mut state = self.state();
         state.failures.remove(&faulty.entry.id.index);
         let known = state.entries.insert(faulty.entry.id.index, faulty);
-        let is_same =
-            |known: FaultRecord| known.id() == faulty.id() && known.source == faulty.source;
-        let is_new = !known.is_some_and(is_same);
+        let is_new = known.is_none_or(|it| it.id() != faulty.id() || it.source != faulty.source);
         if let Some(segment) = faulty.segment()
             && is_new
             && faulty.cause != FaultCause::Abandoned
@@ -262,14 +260,6 @@ impl FaultyEntries {
     fn due_for_retry(&self, now: Instant) -> Vec<Index> {
         let Some(state) = self.state_if_used() else { return Vec::new() };
         state.failures.iter().filter(|(_, f)| f.is_due(now)).map(|(&index, _)| index).collect()
-    }
-
-    /// Allows an immediate retry of every failed read. The caller has already waited for the retry
-    /// interval.
-    fn make_retries_due(&self) {
-        for failures in self.state().failures.values_mut() {
-            failures.last = None;
-        }
     }
 }
 

@@ -97,7 +97,7 @@ impl PublishedLog {
             bytes = payload.bytes_in(&region, is_wasteful && location.segment.mapped().is_none());
             Ok(payload)
         })?;
-        self.read_payload(segment, &payload, bytes, &mut LastBlock::default())
+        self.read_payload(segment, &payload, bytes)
     }
 
     /// Returns the index row of `index`, which must be live in `version`.
@@ -192,7 +192,7 @@ impl PublishedLog {
         let location = self.locate(version, index).ok()?;
         let stored = self.read_lone(version, &location).or_else(|| {
             let payload = self.in_cached_header(&location, index)?;
-            self.read_payload(location.segment, &payload, None, &mut LastBlock::default()).ok()
+            self.read_payload(location.segment, &payload, None).ok()
         })?;
         Some(self.finish_read(version, stored))
     }
@@ -261,11 +261,10 @@ impl PublishedLog {
             if !run.is_only_run || run.has_blocks || !is_verified() {
                 return;
             }
-            for index in
-                wanted.start.max(run.first.index)..wanted.end.min(run.next).min(location.next)
-            {
-                let (start, (end, crc)) =
-                    (region.payload_start(run, index), region.table_entry(run, index));
+            let next = wanted.end.min(run.next).min(location.next);
+            for index in wanted.start.max(run.first.index)..next {
+                let start = region.payload_start(run, index);
+                let (end, crc) = region.table_entry(run, index);
                 if let (Ok(start), Ok(len)) = (start.try_into(), (end - start).try_into()) {
                     cache.put(segment.id(), index, CachedLocation { start, len, crc });
                 }
@@ -311,28 +310,20 @@ impl PublishedLog {
     }
 
     /// Returns the entry if its payload matches the checksum and its batch the digest. The payload is
-    /// read from `segment`, unless the caller has its `bytes` or `last` is its block.
+    /// read from `segment`, unless the caller has its `bytes`.
     #[inline]
     pub(super) fn read_payload(
         &self,
         segment: &Segment,
         payload: &PayloadRef,
         bytes: Option<Bytes>,
-        last: &mut LastBlock,
     ) -> Result<StoredEntry> {
-        let io = |e| Error::io("read", &segment.path, e);
-        if payload.len() > 0 && !segment.verify_batch(payload.batch).map_err(io)? {
-            return Err(corrupt_entry(
-                segment,
-                payload.range.start,
-                payload.id.index,
-                Reason::Payload,
-            ));
-        }
-        self.read_from_verified_batch(segment, payload, bytes, last)
+        check_digest(segment, payload)?;
+        self.read_from_verified_batch(segment, payload, bytes, &mut LastBlock::default())
     }
 
-    /// Like [`Self::read_payload`], for a batch whose digest has passed.
+    /// Like [`Self::read_payload`], for a batch whose digest has passed. The payload is not read if
+    /// `last` is its block.
     #[inline]
     pub(super) fn read_from_verified_batch(
         &self,
@@ -413,6 +404,16 @@ pub(super) fn search_row(
             return Err(lost(at));
         };
     }
+}
+
+/// Fails unless `payload` is empty, or its batch passes the digest.
+#[inline]
+pub(super) fn check_digest(segment: &Segment, payload: &PayloadRef) -> Result<()> {
+    let io = |e| Error::io("read", &segment.path, e);
+    if payload.len() > 0 && !segment.verify_batch(payload.batch).map_err(io)? {
+        return Err(corrupt_entry(segment, payload.range.start, payload.id.index, Reason::Payload));
+    }
+    Ok(())
 }
 
 /// Returns the error for corruption at `offset` that makes the entry `index` unreadable.

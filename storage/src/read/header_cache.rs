@@ -40,16 +40,6 @@ pub(super) struct ParsedHeader {
 }
 
 impl ParsedHeader {
-    /// Parses the batch in which a search of `region` has found the run `found`.
-    fn new(region: &Region, found: &RunLocation) -> Self {
-        let runs = region.live_runs(found.batch).unwrap_or_default();
-        // The copy does not keep the payloads around it alive.
-        let range = found.batch..found.header_end;
-        let bytes = Bytes::copy_from_slice(region.get(&range).unwrap_or_default());
-        let region = Region { bytes, base: found.batch, ..region.clone() };
-        Self { region, runs }
-    }
-
     /// Returns the runs from the one that contains `index`, or `None` if none does.
     pub(super) fn runs_from(&self, index: Index) -> Option<&[RunLocation]> {
         let at = self.runs.partition_point(|run| run.first.index <= index).checked_sub(1)?;
@@ -111,7 +101,11 @@ impl HeaderCache {
         region: &Region,
         run: &RunLocation,
     ) -> Arc<ParsedHeader> {
-        let header = Arc::new(ParsedHeader::new(region, run));
+        let runs = region.live_runs(run.batch).unwrap_or_default();
+        // The copy does not keep the payloads around it alive.
+        let bytes = region.get(&(run.batch..run.header_end)).unwrap_or_default();
+        let copy = Region { bytes: Bytes::copy_from_slice(bytes), base: run.batch, ..*region };
+        let header = Arc::new(ParsedHeader { region: copy, runs });
         if run.has_large_header() {
             self.insert(key_of(region.group, location), Arc::clone(&header));
         }

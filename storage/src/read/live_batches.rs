@@ -87,12 +87,6 @@ impl WindowScan {
     }
 }
 
-impl LiveRun {
-    fn is_followed_by(&self, index: Index) -> bool {
-        self.entries.entries().last().is_some_and(|last| last.id.index + 1 == index)
-    }
-}
-
 /// The live entries in a part of a segment.
 #[derive(Default)]
 pub(crate) struct Window {
@@ -137,7 +131,7 @@ impl Window {
     }
 
     /// Adds the live entries of a batch from `start` on. Returns the start of the rest, if the window
-    /// is full before its end.
+    /// is full before its end. It stops only between blocks, or at an empty payload.
     fn add_runs(
         &mut self,
         logs: &[Arc<PublishedLog>],
@@ -146,42 +140,28 @@ impl Window {
         payloads: &mut Payloads<'_>,
     ) -> Result<Option<(usize, Index)>> {
         for (position, section) in runs.iter().enumerate().skip(start.0) {
-            let from = if position == start.0 { start.1 } else { 0 };
-            if let Ok(at) = logs.binary_search_by_key(&section.number, |log| log.number)
-                && let Some(index) = self.add_run(&logs[at], section, from, payloads)?
-            {
-                return Ok(Some((position, index)));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Like [`Self::add_runs`], for one run. It stops only between blocks, or at an empty payload.
-    fn add_run(
-        &mut self,
-        log: &Arc<PublishedLog>,
-        section: &SectionRun<'_>,
-        from: Index,
-        payloads: &mut Payloads<'_>,
-    ) -> Result<Option<Index>> {
-        let version = log.version();
-        let first = section.indexes.start.max(version.state.first).max(from);
-        for index in first..section.indexes.end.min(version.state.next) {
-            let extent = match log.extent(&version, index) {
-                Ok(extent) => extent,
-                Err(e) if e.is_shortage() => return Err(e),
-                // The entries stay live, and an ordinary read reports the error.
-                Err(_) => break,
+            let Ok(at) = logs.binary_search_by_key(&section.number, |log| log.number) else {
+                continue;
             };
-            if section.is_in(&extent)
-                && let Some(stored) = section.read(index, payloads)
-                && version.index.id(index) == Some(stored.entry.id)
-            {
+            let log = &logs[at];
+            let version = log.version();
+            let from = if position == start.0 { start.1 } else { 0 };
+            let first = section.indexes.start.max(version.state.first).max(from);
+            for index in first..section.indexes.end.min(version.state.next) {
+                let stored = match log.extent(&version, index) {
+                    Ok(extent) if section.is_in(&extent) => section.read(index, payloads),
+                    Ok(_) => None,
+                    Err(e) if e.is_shortage() => return Err(e),
+                    // The entries stay live, and an ordinary read reports the error.
+                    Err(_) => break,
+                };
+                let is_live = |it: &StoredEntry| version.index.id(index) == Some(it.entry.id);
+                let Some(stored) = stored.filter(is_live) else { continue };
                 let range = section.payload_range(index);
                 let block = payloads.block_of(&range);
                 let offset = block.as_ref().map(|block| block.stored.start);
                 if self.is_full() && !self.is_in_block(offset) {
-                    return Ok(Some(index));
+                    return Ok(Some((position, index)));
                 }
                 self.push(log, stored, payloads.share(range), offset.or(self.block));
                 if let Some(block) = block {
@@ -219,8 +199,9 @@ impl Window {
     ) {
         let index = stored.entry.id.index;
         let is_own = |run: &LiveRun| run.log.number == log.number;
-        let skips_entries =
-            self.current.last().is_some_and(|run| is_own(run) && !run.is_followed_by(index));
+        let own_run = self.current.last().filter(|run| is_own(run));
+        let previous = own_run.and_then(|run| run.entries.entries().last());
+        let skips_entries = previous.is_some_and(|it| it.id.index + 1 != index);
         let is_complete = self.len - self.finished_len >= self.max || len >= self.max;
         if skips_entries || is_complete && !self.is_in_block(block) {
             self.end_batch();

@@ -397,25 +397,19 @@ impl PayloadRef {
                 last.take(in_block)
             }
         };
-        let entry = |payload| StoredEntry {
-            entry: Entry { id: self.id, payload },
-            checksum: self.checksum,
-        };
-        Ok(payload.filter(|payload| crc::hash(payload) == self.crc).map(entry))
+        let payload = payload.filter(|payload| crc::hash(payload) == self.crc);
+        let entry = payload.map(|payload| Entry { id: self.id, payload });
+        Ok(entry.map(|entry| StoredEntry { entry, checksum: self.checksum }))
     }
 }
 
 /// Outcome of [`Region::find`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Lookup {
+    /// The run that contains the entry. The header of its batch has been verified.
     Run(RunLocation),
     /// The region ends too early. Read `len` bytes at `offset` and continue there.
-    NeedMore {
-        offset: u64,
-        len: usize,
-    },
+    NeedMore { offset: u64, len: usize },
     /// There is no valid batch header at `offset`, where one is required.
-    BadHeader {
-        offset: u64,
-    },
+    BadHeader { offset: u64 },
 }

@@ -37,7 +37,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, SnapshotMark},
+    batch::{Class, SnapshotMark, state::LogState},
     entry::{Entry, EntryId, FaultyEntry, Index, Term},
     envelope::Mode,
     error::{Error, Evidence, Reason, Result},
@@ -142,12 +142,9 @@ impl LogReader {
     #[must_use]
     pub fn metas(&self) -> Vec<(u64, Class, Bytes)> {
         let version = self.published.version();
+        let value = |key, slot| self.published.slot_value(key, slot);
         let slots = version.state.slots.iter();
-        slots
-            .filter_map(|(&key, slot)| {
-                Some((key, slot.class, self.published.slot_value(key, slot)?))
-            })
-            .collect()
+        slots.filter_map(|(&key, slot)| Some((key, slot.class, value(key, slot)?))).collect()
     }
 
     /// Returns the most recent snapshot mark.
@@ -231,24 +228,11 @@ impl LogReader {
     /// neither their space nor their descriptors until then.
     #[must_use]
     pub fn entries(&self, range: Range<Index>, max_bytes: u64) -> Entries {
-        self.entries_of(self.published.version(), range, max_bytes)
-    }
-
-    /// Like [`Self::entries`], for the given version of the log.
-    pub(crate) fn entries_of(
-        &self,
-        version: Arc<Version>,
-        range: Range<Index>,
-        max_bytes: u64,
-    ) -> Entries {
-        Entries::new(Arc::clone(&self.published), version, range, max_bytes)
+        Entries::new(Arc::clone(&self.published), self.published.version(), range, max_bytes)
     }
 
     /// Reads the entries in `range`, and returns the bytes that each payload takes on disk.
-    pub(crate) fn stored_lens(
-        &self,
-        range: Range<Index>,
-    ) -> impl Iterator<Item = Result<u64>> + use<> {
+    pub(crate) fn stored_lens(&self, range: Range<Index>) -> impl Iterator<Item = Result<u64>> {
         self.entries(range, u64::MAX).with_all_headers().stored_lens()
     }
 
@@ -270,8 +254,7 @@ impl LogReader {
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
         let version = self.published.version();
-        let first = version.state.first;
-        let next = version.state.next;
+        let LogState { first, next, .. } = version.state;
         let mut bytes = (next - first).saturating_mul(ENTRY_OVERHEAD) + HARD_STATE_BYTES;
         let mut at = first;
         let overhead = self.published.mode.envelope_overhead() as u64;
@@ -293,8 +276,7 @@ impl LogReader {
 /// # Errors
 /// `Trimmed`, `BeyondEnd`.
 fn check_in_range(version: &Version, index: Index) -> Result<()> {
-    let first = version.state.first;
-    let next = version.state.next;
+    let LogState { first, next, .. } = version.state;
     if index < first {
         return Err(Error::Trimmed { index, first });
     }

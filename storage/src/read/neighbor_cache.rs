@@ -13,17 +13,13 @@
 //! INVARIANT: the bytes come from a block that matched its CRC, and the batch at an offset of a
 //! segment never changes. A payload is still verified when it is taken.
 
-use std::{
-    collections::HashMap,
-    fmt, mem,
-    ops::Range,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, fmt, mem, ops::Range, sync::Mutex};
 
 use bytes::Bytes;
 
 use crate::{
     batch::{crc, lone::LoneEntry, packed::Block},
+    fs::lock_unpoisoned,
     layout::SegmentId,
 };
 
@@ -62,7 +58,7 @@ impl NeighborCache {
 
     /// Returns a verified payload and its CRC. A miss drops the batch's neighbors.
     pub(super) fn get(&self, batch: BatchKey, lone: LoneEntry) -> Option<(Bytes, u32)> {
-        let contents = &mut *self.contents();
+        let contents = &mut *lock_unpoisoned(&self.contents);
         let found = contents.batches.get(&batch)?.payload(lone);
         match found {
             Some(_) => contents.has_hit = true,
@@ -75,7 +71,7 @@ impl NeighborCache {
     pub(super) fn insert(&self, batch: BatchKey, (block, lone): (Block, LoneEntry), after: &[u8]) {
         let Range { start, end } = lone.plain();
         let len = after.len().min(NEIGHBOR_COUNT * (end - start) + (end - start) / 4);
-        let mut contents = self.contents();
+        let mut contents = lock_unpoisoned(&self.contents);
         if len > 0 && contents.len + OVERHEAD + len <= self.len_max {
             let neighbors = Neighbors { block, start: end, bytes: after[..len].into() };
             contents.len += neighbors.memory_use();
@@ -85,19 +81,15 @@ impl NeighborCache {
     }
 
     pub(super) fn clear(&self) {
-        let contents = mem::take(&mut *self.contents());
+        let contents = mem::take(&mut *lock_unpoisoned(&self.contents));
         drop(contents);
     }
 
     /// Empties the cache unless it had a hit since the last call.
     pub(crate) fn release_if_unused(&self) {
-        if !mem::take(&mut self.contents().has_hit) {
+        if !mem::take(&mut lock_unpoisoned(&self.contents).has_hit) {
             self.clear();
         }
-    }
-
-    fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -117,6 +109,7 @@ impl Neighbors {
 impl fmt::Debug for NeighborCache {
     /// Omits the contents, which are the application's data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NeighborCache").field("len", &self.contents().len).finish_non_exhaustive()
+        let len = lock_unpoisoned(&self.contents).len;
+        f.debug_struct("NeighborCache").field("len", &len).finish_non_exhaustive()
     }
 }

@@ -100,14 +100,16 @@ impl Replay {
         debug_assert!(starts.is_sorted_by(|a, b| a.0.number < b.0.number), "a log is repeated");
         let mut groups = Vec::with_capacity(starts.len());
         for (log, start) in starts {
-            let group = GroupCursor::new(log, start);
-            let first = group.version.state.first;
-            if let Some(index) = start.filter(|&index| index < first) {
-                refusals.push((group.log.key, Error::Trimmed { index, first }));
+            let version = log.version();
+            let first = version.state.first;
+            let index = start.unwrap_or(first);
+            if index < first {
+                refusals.push((log.key, Error::Trimmed { index, first }));
                 continue;
             }
-
-            groups.push(group);
+            let remaining = index..index;
+            let extent = LiveExtent::default();
+            groups.push(GroupCursor { remaining, extent, has_failed: false, log, version });
         }
         Self {
             finished_count: groups.len(),
@@ -139,7 +141,9 @@ impl Replay {
         self.finished_count = self.groups.iter().position(|it| !it.remaining.is_empty())?;
         for (id, cursor) in segments {
             let scan_count = self.scan_counts.entry(id).or_default();
-            if cursor.is_worth_a_scan(*scan_count) {
+            let bytes_per_read =
+                if *scan_count < USUAL_SCAN_COUNT { SCAN_BYTES_PER_READ } else { PAGE };
+            if cursor.read_count >= scanned_len(&cursor.segment) / bytes_per_read {
                 *scan_count += 1;
                 self.segments.push_back(cursor);
             }
@@ -178,14 +182,19 @@ impl Replay {
         }
         Some(())
     }
+}
 
-    /// Returns the next entry, and the position of its group.
-    #[inline]
-    fn next_entry(&mut self) -> Option<(usize, Result<Entry>)> {
-        loop {
+impl Iterator for Replay {
+    type Item = (u64, Result<Entry>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if let Some((key, e)) = self.refusals.pop() {
+            return Some((key, Err(e)));
+        }
+        let (at, entry) = loop {
             if let Some((at, entries)) = &mut self.reading {
                 match entries.next() {
-                    Some(entry) => return Some((*at, entry)),
+                    Some(entry) => break (*at, entry),
                     None => self.reading = None,
                 }
             }
@@ -197,7 +206,7 @@ impl Replay {
             match queued {
                 _ if *has_failed => {}
                 Queued::Scanned(stored) => {
-                    return Some((at, log.decode(version, stored, &mut self.decoder)));
+                    break (at, log.decode(version, stored, &mut self.decoder));
                 }
                 Queued::ByIndex(indexes) => {
                     let entries =
@@ -205,18 +214,7 @@ impl Replay {
                     self.reading = Some((at, entries));
                 }
             }
-        }
-    }
-}
-
-impl Iterator for Replay {
-    type Item = (u64, Result<Entry>);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if let Some((key, e)) = self.refusals.pop() {
-            return Some((key, Err(e)));
-        }
-        let (at, entry) = self.next_entry()?;
+        };
         let group = &mut self.groups[at];
         if entry.is_err() {
             group.has_failed = true;
@@ -247,18 +245,6 @@ fn position_of(numbers: &[GroupNumber], number: GroupNumber) -> Option<usize> {
 }
 
 impl GroupCursor {
-    fn new(log: Arc<PublishedLog>, start: Option<Index>) -> Self {
-        let version = log.version();
-        let start = start.unwrap_or(version.state.first);
-        Self {
-            remaining: start..start,
-            extent: LiveExtent::default(),
-            has_failed: false,
-            log,
-            version,
-        }
-    }
-
     /// Queues the remaining entries up to the last one that `section` can supply.
     #[inline]
     fn take(
@@ -287,11 +273,6 @@ impl SegmentCursor {
         let segment = Arc::clone(segment);
         let scan = RunScan::default();
         Self { segment, scan, wanted_count: 0, read_count: 0, read_ahead_end: 0 }
-    }
-
-    fn is_worth_a_scan(&self, scan_count: u64) -> bool {
-        let bytes_per_read = if scan_count < USUAL_SCAN_COUNT { SCAN_BYTES_PER_READ } else { PAGE };
-        self.read_count >= scanned_len(&self.segment) / bytes_per_read
     }
 
     /// Keeps the disk busy while the application handles the entries before `offset`.

@@ -211,16 +211,14 @@ impl PublishedLog {
     pub(super) fn extent(&self, version: &Version, index: Index) -> Result<LiveExtent> {
         let end = version.index.next_refill(index).min(self.faulty.next_from(index));
         let found = version.index.extent(index..version.state.next, version.seq)?;
-        Ok(match found.filter(|_| index < end) {
-            // The index of a corrupt group omits the batches after the damage.
-            Some(all)
-                if !all.is_rewritten
-                    && self.corruption.is_some_and(|it| it.segment <= all.segment) =>
-            {
-                LiveExtent { indexes: index..index + 1, seq_max: version.seq, ..all }
-            }
-            Some(all) => LiveExtent { indexes: index..all.indexes.end.min(end), ..all },
-            None => LiveExtent { indexes: index..index + 1, ..LiveExtent::default() },
-        })
+        let single = index..index + 1;
+        let Some(all) = found.filter(|_| index < end) else {
+            return Ok(LiveExtent { indexes: single, ..LiveExtent::default() });
+        };
+        // The index of a corrupt group omits the batches after the damage.
+        if !all.is_rewritten && self.corruption.is_some_and(|it| it.segment <= all.segment) {
+            return Ok(LiveExtent { indexes: single, seq_max: version.seq, ..all });
+        }
+        Ok(LiveExtent { indexes: index..all.indexes.end.min(end), ..all })
     }
 }

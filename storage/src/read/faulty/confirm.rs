@@ -22,9 +22,6 @@ impl PublishedLog {
     /// # Errors
     /// `Invalid` for a copy that the digest does not confirm, unless its segment has no digests. `Io`.
     pub(crate) fn confirm_copies(&self, copies: &[&Entry]) -> Result<()> {
-        if copies.is_empty() {
-            return Ok(());
-        }
         let version = self.version();
         if version.state.last_term() > 0 {
             return Ok(());

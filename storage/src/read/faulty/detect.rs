@@ -7,7 +7,6 @@ use std::{
 
 use super::{FaultCause, FaultRecord, PayloadSource};
 use crate::{
-    batch::packed::LastBlock,
     batch::stored::{Lost, StoredEntry},
     clients::openraft::OpenraftSlots,
     entry::{Entry, FaultyEntry, Index},
@@ -27,17 +26,13 @@ use crate::{
 impl PublishedLog {
     /// Returns the live entries that are known to be faulty.
     pub(crate) fn faulty_entries(&self) -> Vec<FaultyEntry> {
-        if self.faulty.is_empty() {
+        let Some(records) = self.faulty.state_if_used().map(|state| state.entries.clone()) else {
             return Vec::new();
-        }
-        let entries: Vec<FaultRecord> = self.faulty.state().entries.values().copied().collect();
+        };
         let version = self.version();
         let slots = self.openraft_slots();
-        entries
-            .iter()
-            .filter(|faulty| self.is_still_faulty(&version, faulty))
-            .map(|faulty| OpenraftSlots::for_peers(slots, faulty.entry))
-            .collect()
+        let live = records.values().filter(|faulty| self.is_still_faulty(&version, faulty));
+        live.map(|faulty| OpenraftSlots::for_peers(slots, faulty.entry)).collect()
     }
 
     /// Reads the entry at `index` and returns its ID and checksum if it is faulty.
@@ -105,19 +100,19 @@ impl PublishedLog {
                 return;
             }
             wait(reread::RETRY_PAUSE);
-            self.faulty.make_retries_due();
+            // That was the retry interval, even if only a simulated clock has advanced.
+            self.faulty.state().failures.values_mut().for_each(|failures| failures.last = None);
             self.retry_failed_reads(Instant::now());
         }
     }
 
     /// Returns whether the entry is still faulty, and removes its record if not.
     fn is_still_faulty(&self, version: &Version, faulty: &FaultRecord) -> bool {
-        let id = faulty.entry.id;
-        let is_still_faulty = check_in_range(version, id.index).is_ok()
-            && version.index.id(id.index) == Some(id)
+        let index = faulty.id().index;
+        let is_still_faulty = check_in_range(version, index).is_ok()
+            && version.index.id(index) == Some(faulty.id())
             && !is_refilled(version, faulty)
-            && (faulty.source == source_of(version, id.index)
-                || self.read(version, id.index).is_err());
+            && (faulty.source == source_of(version, index) || self.read(version, index).is_err());
         if !is_still_faulty {
             self.faulty.remove(faulty);
         }
@@ -134,7 +129,7 @@ impl PublishedLog {
     ) -> Result<StoredEntry> {
         if matches!(e, Error::Io { .. })
             && let Ok((segment, payload)) = self.find_payload(version, index)
-            && let Ok(entry) = self.read_payload(segment, &payload, None, &mut LastBlock::default())
+            && let Ok(entry) = self.read_payload(segment, &payload, None)
         {
             return Ok(entry);
         }
@@ -143,10 +138,8 @@ impl PublishedLog {
             Error::Corrupt(damage) => damage.reason == Reason::BatchHead,
             _ => false,
         };
-        match may_lack_header.then(|| self.read_past_header(version, index)).flatten() {
-            Some(result) => result.map_err(|e| self.record_fault(version, index, e)),
-            None => Err(self.record_fault(version, index, e)),
-        }
+        let rescued = may_lack_header.then(|| self.read_past_header(version, index)).flatten();
+        rescued.unwrap_or(Err(e)).map_err(|e| self.record_fault(version, index, e))
     }
 
     /// Returns the entry `index` if it is lone, and has survived the damage to its batch header.
@@ -282,9 +275,7 @@ fn is_refilled(version: &Version, faulty: &FaultRecord) -> bool {
 /// Returns the location of the live copy of `index`.
 fn source_of(version: &Version, index: Index) -> Option<PayloadSource> {
     let refill = version.index.refill_location(index);
-    let row = || {
-        version.index.find(index, version.state.next).ok()?.map(|it| (it.segment, it.row.offset))
-    };
-    let (segment, offset) = refill.or_else(row)?;
+    let row = || version.index.find(index, version.state.next).ok()?;
+    let (segment, offset) = refill.or_else(|| row().map(|it| (it.segment, it.row.offset)))?;
     Some(PayloadSource { segment: segment.id(), offset, refill: refill.is_some() })
 }

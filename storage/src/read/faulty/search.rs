@@ -45,7 +45,8 @@ impl<'a> Search<'a> {
         checked_len: u64,
         mut keep_going: impl FnMut(u64) -> bool,
     ) -> Self {
-        let mut groups: Vec<Verified<'a>> = logs.iter().map(Verified::new).collect();
+        let unverified = |log| Verified { log, ranges: Vec::new(), extent: LiveExtent::default() };
+        let mut groups: Vec<Verified<'a>> = logs.iter().map(unverified).collect();
         let mut decoder = None;
         let mut visit = |runs: &[SectionRun<'_>], payloads: &mut Payloads<'_>| {
             for run in runs {
@@ -107,11 +108,7 @@ struct Verified<'a> {
     extent: LiveExtent,
 }
 
-impl<'a> Verified<'a> {
-    fn new(log: &'a Arc<PublishedLog>) -> Self {
-        Self { log, ranges: Vec::new(), extent: LiveExtent::default() }
-    }
-
+impl Verified<'_> {
     fn add(
         &mut self,
         run: &SectionRun<'_>,

@@ -234,9 +234,8 @@ fn a_replay_matches_the_reads_of_its_versions_while_a_writer_runs() {
             while !is_done.load(Ordering::Relaxed) {
                 let replay = Replay::new(logs.clone(), Vec::new());
                 let read = |group: &GroupCursor| {
-                    let reader = LogReader { published: Arc::clone(&group.log) };
                     let indexes = group.version.state.first..u64::MAX;
-                    let all = reader.entries_of(group.version.clone(), indexes, !0);
+                    let all = Entries::new(group.log.clone(), group.version.clone(), indexes, !0);
                     std::iter::repeat(group.log.key).zip(all.with_all_headers())
                 };
                 assert!(collect(replay.groups.iter().flat_map(read)) == collect(replay));

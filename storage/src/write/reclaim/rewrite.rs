@@ -45,7 +45,7 @@ use crate::{
     maintenance::quarantine,
     options::Options,
     read::{
-        LogReader,
+        Entries,
         cached_copy::LastBatch,
         faulty::{FaultCause, FaultRecord},
         live_batches::{BATCH_GROUPS_MAX, WindowScan},
@@ -395,10 +395,8 @@ pub(super) fn read_stored(
     indexes: Range<Index>,
     max: u64,
 ) -> StoredEntries {
-    let reader = LogReader { published: Arc::clone(log) };
-    let entries =
-        reader.entries_of(Arc::clone(version), indexes, max).stored().map_while(Result::ok);
-    take_within(log, entries, max, 0)
+    let entries = Entries::new(Arc::clone(log), Arc::clone(version), indexes, max);
+    take_within(log, entries.stored().map_while(Result::ok), max, 0)
 }
 
 /// Takes the first of `entries`, and more while their payloads, each with `overhead`, fit in `max`.
