@@ -257,7 +257,8 @@ impl Discovery<'_, '_> {
             && index_use != IndexUse::None
         {
             // An open reads the rows only on first use, so a quick assessment skips them too.
-            segment.has_valid_index = depth == Depth::Quick || index.are_rows_valid(fs)?;
+            segment.has_valid_index =
+                depth == Depth::Quick || index.read_all_rows(fs, |_, _| {})?;
             let state = unless_lost(file.retention_state(sealed.sealed_len))?;
             let is_cut = file.len < sealed.sealed_len && !file.header.confines_damage();
             segment.index = if state.is_none() || is_cut { IndexUse::Ignored } else { index_use };

@@ -37,29 +37,27 @@ impl EntryIndexBuilder {
         segment_index: SegmentIndex,
         lazy_rows: Option<Arc<LazyRows>>,
     ) {
+        let SegmentIndex { rows, runs, next, lowest_truncation, refills, rewritten } =
+            segment_index;
         let truncated_from = self.truncated_from;
-        for &(index, offset) in segment_index.refills.iter().rev().filter(|r| r.0 < truncated_from)
-        {
+        for &(index, offset) in refills.iter().rev().filter(|r| r.0 < truncated_from) {
             self.refills.entry(index).or_insert((Arc::clone(segment), offset));
         }
-        for run in segment_index.rewritten.iter().filter(|run| run.first.index < truncated_from) {
+        for run in rewritten.iter().filter(|run| run.first.index < truncated_from) {
             let run = run.part(run.first.index..run.next.min(truncated_from));
             self.rewritten.push((Arc::clone(segment), run));
         }
-        let live_end = segment_index.next.min(truncated_from);
-        let rows =
-            lazy_rows.or_else(|| LazyRows::in_memory(segment_index.rows, segment_index.next));
+        let live_end = next.min(truncated_from);
+        let rows = lazy_rows.or_else(|| LazyRows::in_memory(rows, next));
         if let Some(rows) = rows.filter(|rows| rows.info.first < live_end) {
-            let live_runs = segment_index.runs.iter().filter(|run| run.first < live_end).rev();
-            self.runs.extend(live_runs.copied());
+            self.runs.extend(runs.into_iter().filter(|run| run.first < live_end).rev());
             // These entries replaced any older ones. The truncation itself may have been lost in a
             // corrupt segment, and the spans must not overlap even then.
             self.truncated_from = rows.info.first;
-            let truncation = segment_index.lowest_truncation;
-            self.spans.push(SealedSpan::new(Arc::clone(segment), live_end, rows, truncation));
+            let span = SealedSpan::new(Arc::clone(segment), live_end, rows, lowest_truncation);
+            self.spans.push(span);
         }
-        self.truncated_from =
-            self.truncated_from.min(segment_index.lowest_truncation.unwrap_or(Index::MAX));
+        self.truncated_from = self.truncated_from.min(lowest_truncation.unwrap_or(Index::MAX));
     }
 
     /// Returns the index as of the start of `active`.
@@ -71,12 +69,8 @@ impl EntryIndexBuilder {
         // The newest location wins. A rewrite and its original describe the same entries. A segment
         // lists a refill beside a rewrite of the same entry only if the refill came later.
         for (segment, run) in rewritten.iter().rev() {
-            let in_run =
-                refills.range(run.first.index..).take_while(|(index, _)| **index < run.next);
-            let replaced = in_run.filter(|(_, (refill, _))| refill.id() < segment.id());
-            for index in replaced.map(|(&index, _)| index).collect::<Vec<_>>() {
-                refills.remove(&index);
-            }
+            let indexes = run.first.index..run.next;
+            refills.extract_if(indexes, |_, (refill, _)| refill.id() < segment.id()).for_each(drop);
             entry_index.rewritten.insert(segment, *run);
         }
         if !rewritten.is_empty() {

@@ -254,14 +254,6 @@ fn encode_start(version: u32, count: u32, identity: &SegmentIdentity) -> Vec<u8>
     out
 }
 
-fn encode_rows(out: &mut Vec<u8>, rows: &[IndexRow]) {
-    out.reserve(ROW_LEN * rows.len());
-    for row in rows {
-        u64s(out, &[row.first]);
-        u32s(out, &[row.offset, row.bytes]);
-    }
-}
-
 fn decode_rows(bytes: &[u8]) -> impl DoubleEndedIterator<Item = IndexRow> + Clone {
     bytes.as_chunks::<ROW_LEN>().0.iter().map(|bytes| IndexRow {
         first: LE::read_u64(&bytes[..8]),
@@ -277,23 +269,10 @@ fn are_ordered(mut rows: impl DoubleEndedIterator<Item = IndexRow> + Clone, next
         && rows.next_back().is_none_or(|last| last.first < next)
 }
 
-fn encode_runs_and_refills(out: &mut Vec<u8>, index: &SegmentIndex) {
-    for run in &index.runs {
-        u64s(out, &[run.first, run.term, run.tag]);
-    }
-    for &(index, offset) in &index.refills {
-        u64s(out, &[index]);
-        u32s(out, &[offset, 0]);
-    }
-}
-
 /// Takes the given numbers of term runs and refills from `bytes`. Fails unless the runs are sorted.
 fn decode_runs_and_refills(bytes: &mut &[u8], runs: u64, refills: u64) -> Option<SegmentIndex> {
-    let run = |bytes: &[u8]| {
-        let [first, term, tag] = read_u64s(bytes);
-        TermRun { first, term, tag }
-    };
-    let runs: Vec<_> = take_table(bytes, runs, RUN_LEN)?.chunks(RUN_LEN).map(run).collect();
+    let runs = take_table(bytes, runs, RUN_LEN)?.chunks(RUN_LEN).map(read_u64s);
+    let runs: Vec<_> = runs.map(|[first, term, tag]| TermRun { first, term, tag }).collect();
     let refills = decode_rows(take_table(bytes, refills, ROW_LEN)?);
     let refills = refills.map(|row| (row.first, row.offset)).collect();
     let is_ordered = runs.is_sorted_by(|a, b| a.first < b.first);
@@ -322,15 +301,11 @@ fn read_u64s<const N: usize>(bytes: &[u8]) -> [u64; N] {
 }
 
 fn u32s(out: &mut Vec<u8>, values: &[u32]) {
-    for value in values {
-        out.extend_from_slice(&value.to_le_bytes());
-    }
+    out.extend(values.iter().flat_map(|value| value.to_le_bytes()));
 }
 
 fn u64s(out: &mut Vec<u8>, values: &[u64]) {
-    for value in values {
-        out.extend_from_slice(&value.to_le_bytes());
-    }
+    out.extend(values.iter().flat_map(|value| value.to_le_bytes()));
 }
 
 #[cfg(test)]

@@ -36,11 +36,6 @@ impl IndexFile {
         })
     }
 
-    /// Returns whether the rows of all groups are intact. An open does not read them.
-    pub(crate) fn are_rows_valid(&self, fs: &dyn Fs) -> Result<bool> {
-        self.read_all_rows(fs, |_, _| {})
-    }
-
     /// Passes the rows of each group to `each`. Returns false as soon as some are not intact.
     pub(crate) fn read_all_rows(
         &self,

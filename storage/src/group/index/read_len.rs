@@ -75,15 +75,14 @@ impl EntryIndex {
         end: Index,
         max: usize,
     ) -> ReadAhead {
-        let plan = |rows: &[IndexRow], end| {
-            Some(dense_rows(rows[row_of(rows, index)?..].iter(), end, max))
-        };
         let dense = if location.is_rewritten {
             None
         } else if location.sealed {
             // Without the rows, the read only gets the default length.
-            self.sealed_span(index)
-                .and_then(|span| plan(span.rows.rows().ok()?, end.min(span.live_end)))
+            self.sealed_span(index).and_then(|span| {
+                let rows = span.rows.rows().ok()?;
+                Some(dense_rows(rows[row_of(rows, index)?..].iter(), end.min(span.live_end), max))
+            })
         } else {
             Some(self.active_rows.with_rows_from(index, |rows| dense_rows(rows, end, max)))
         };

@@ -64,20 +64,17 @@ pub(super) fn row_of(rows: &[IndexRow], index: Index) -> Option<usize> {
     let guess = usize::try_from(guess).expect("the guess is at most the last row");
     // Find `lo` at or before the index, and `hi` after it or at the end.
     let mut lo = guess;
-    let mut hi = guess;
+    let mut hi = guess + 1;
     let mut step = 1;
     while !before(lo) {
         hi = lo;
         lo = lo.saturating_sub(step);
         step *= 2;
     }
-    if hi == lo {
-        hi = lo + 1;
-        while hi < rows.len() && before(hi) {
-            lo = hi;
-            hi = (hi + step).min(rows.len());
-            step *= 2;
-        }
+    while hi < rows.len() && before(hi) {
+        lo = hi;
+        hi = (hi + step).min(rows.len());
+        step *= 2;
     }
     Some(lo + rows[lo..hi].partition_point(|row| row.first <= index) - 1)
 }

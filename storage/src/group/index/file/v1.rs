@@ -7,8 +7,8 @@
 
 use super::{
     CRC_LEN, GroupListing, IDENTITY, IndexFile, ROW_LEN, RUN_LEN, RowsInfo, SegmentIdentity,
-    SegmentIndex, append_crc, are_ordered, decode_rows, decode_runs_and_refills, encode_rows,
-    encode_runs_and_refills, encode_start, extend_crc, read_u64s, take_table, u64s,
+    SegmentIndex, append_crc, are_ordered, decode_rows, decode_runs_and_refills, encode_start,
+    extend_crc, read_u64s, take_table, u32s, u64s,
 };
 
 pub(super) const VERSION: u32 = 1;
@@ -21,8 +21,18 @@ pub(crate) fn encode(identity: &SegmentIdentity, index: &SegmentIndex) -> Vec<u8
     let mut out = encode_start(VERSION, 0, identity);
     u64s(&mut out, &[*next, lowest_truncation.is_some().into(), lowest_truncation.unwrap_or(0)]);
     u64s(&mut out, &[rows.len(), runs.len(), refills.len()].map(|len| len as u64));
-    encode_rows(&mut out, rows);
-    encode_runs_and_refills(&mut out, index);
+    out.reserve(ROW_LEN * rows.len());
+    for row in rows {
+        u64s(&mut out, &[row.first]);
+        u32s(&mut out, &[row.offset, row.bytes]);
+    }
+    for run in runs {
+        u64s(&mut out, &[run.first, run.term, run.tag]);
+    }
+    for &(index, offset) in refills {
+        u64s(&mut out, &[index]);
+        u32s(&mut out, &[offset, 0]);
+    }
     append_crc(&mut out);
     out
 }

@@ -6,13 +6,14 @@
 //!   ╰──────────────── prefix: read on open ───────────────────╯ ╰─ read on first use
 //! ```
 
-use std::ops::Range;
+use std::{array, ops::Range};
 
 use byteorder::{ByteOrder, LittleEndian as LE};
+use bytes::Buf;
 
 use super::{
     CRC_LEN, GroupListing, IDENTITY, IndexFile, ROW_LEN, RowsInfo, SegmentIdentity, SegmentIndex,
-    decode_runs_and_refills, read_u64s, take_table,
+    decode_runs_and_refills, take_table,
 };
 use crate::{entry::EntryId, group::index::rewritten::RewrittenRun};
 
@@ -28,26 +29,6 @@ const REWRITTEN_RUN_LEN: usize = 40;
 const GROUP_COUNT: Range<usize> = 12..16;
 /// The position of the prefix length in the fixed part.
 pub(super) const PREFIX_LEN: Range<usize> = 72..FIXED_LEN;
-
-/// The positions of the fields in an element of the group list.
-mod listing_field {
-    use std::ops::Range;
-
-    pub(super) const NUMBER: Range<usize> = 0..4;
-    pub(super) const HAS_TRUNCATION: Range<usize> = 4..8;
-    /// The first and the next index, the lowest truncation, and the number of bytes.
-    pub(super) const WORDS: Range<usize> = 8..40;
-    /// The numbers of rows, term runs, refills and rewritten runs, and the rows' CRC.
-    pub(super) const COUNTS_AND_CRC: Range<usize> = 40..60;
-}
-
-/// The positions of the fields that follow the four words of a rewritten run.
-mod run_field {
-    use std::ops::Range;
-
-    pub(super) const OFFSET: Range<usize> = 32..36;
-    pub(super) const BYTES: Range<usize> = 36..40;
-}
 
 /// Returns the prefix length that the fixed part records.
 pub(super) fn prefix_len(start: &[u8]) -> Option<u64> {
@@ -96,26 +77,24 @@ fn is_valid(GroupListing { index, rows, .. }: &GroupListing) -> bool {
 /// Decodes one element of the group list, and takes the group's term runs, refills and rewritten
 /// runs from `tables`. `at` is the file offset of the group's rows.
 fn decode_listing(record: &[u8; LISTING_LEN], tables: &mut &[u8], at: u32) -> Option<GroupListing> {
-    let [first, next, truncation, bytes] = read_u64s(&record[listing_field::WORDS]);
-    let mut values = [0; 5];
-    LE::read_u32_into(&record[listing_field::COUNTS_AND_CRC], &mut values);
-    let [count, runs, refills, rewritten, crc_after] = values;
+    let mut fields = &record[..];
+    let number = fields.get_u32_le();
+    let has_truncation = fields.get_u32_le() == 1;
+    let [first, next, truncation, bytes] = array::from_fn(|_| fields.get_u64_le());
+    let [count, runs, refills, rewritten, crc_after] = array::from_fn(|_| fields.get_u32_le());
     let index = decode_runs_and_refills(tables, runs.into(), refills.into())?;
     let rewritten = take_table(tables, rewritten.into(), REWRITTEN_RUN_LEN)?;
     let rewritten: Vec<_> = rewritten.as_chunks().0.iter().map(decode_rewritten_run).collect();
-    let lowest_truncation =
-        (LE::read_u32(&record[listing_field::HAS_TRUNCATION]) == 1).then_some(truncation);
+    let lowest_truncation = has_truncation.then_some(truncation);
     let len = (count as usize).checked_mul(ROW_LEN)?.try_into().ok()?;
-    Some(GroupListing {
-        number: LE::read_u32(&record[listing_field::NUMBER]),
-        index: SegmentIndex { next, lowest_truncation, rewritten, ..index },
-        rows: RowsInfo { first, next, bytes, at, len, is_compact: false, crc_before: 0, crc_after },
-    })
+    let index = SegmentIndex { next, lowest_truncation, rewritten, ..index };
+    let rows = RowsInfo { first, next, bytes, at, len, crc_after, ..RowsInfo::default() };
+    Some(GroupListing { number, index, rows })
 }
 
 pub(super) fn decode_rewritten_run(bytes: &[u8; REWRITTEN_RUN_LEN]) -> RewrittenRun {
-    let [index, term, tag, next] = read_u64s(bytes);
-    let offset = LE::read_u32(&bytes[run_field::OFFSET]);
-    let bytes = LE::read_u32(&bytes[run_field::BYTES]);
+    let mut fields = &bytes[..];
+    let [index, term, tag, next] = array::from_fn(|_| fields.get_u64_le());
+    let [offset, bytes] = array::from_fn(|_| fields.get_u32_le());
     RewrittenRun { first: EntryId { index, term, tag }, next, offset, bytes }
 }
