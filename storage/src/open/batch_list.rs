@@ -125,7 +125,8 @@ impl BatchList {
     }
 
     /// Returns the position of the last record that ends before the block in which the writes after
-    /// the last proven record start. The data ends at `end`. More records never lower it.
+    /// the last proven record start. The data ends at `end`. More records never lower it. The
+    /// segment can be sealed at its end; see "Succession" in docs/format.md.
     ///
     /// `has_tag` says whether a marker's tag follows the given end of a record.
     pub(super) fn last_sealable(

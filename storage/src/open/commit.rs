@@ -65,7 +65,7 @@ pub(super) fn commit(
     found: Diagnosis,
 ) -> Result<(Wal, RecoveryReport)> {
     let Diagnosis { codec, sealed, inventory, next_group, tail, faulty, mut report, .. } = found;
-    if found.seals_all {
+    if found.plan.seals_all {
         let newest = &found.newest.segment;
         let file = fs.open(Dir::Root, &segment_name(newest.id()), Access::ReadWrite);
         // DURABILITY: the successor's header will record that all of the valid data is durable.
@@ -82,8 +82,8 @@ pub(super) fn commit(
     let wal = Wal::new(fs, options, contents);
     for ChainSegment { segment, scanned, .. } in sealed {
         if let Some(groups) = scanned {
-            wal.indexes
-                .enqueue(Arc::clone(&segment), IndexContents::of(segment.header.format, groups));
+            let contents = IndexContents::of(segment.header.format, groups);
+            wal.indexes.enqueue(segment, contents);
         }
     }
     let logs = wal.logs();
@@ -105,7 +105,7 @@ pub(super) fn commit(
     for &id in &faulty.segments {
         wal.read_shared.damaged_segments.insert(id);
     }
-    committer.start_active_segment(found.replaces_tail)?;
+    committer.start_active_segment(found.plan.replaces_tail)?;
     report.read_only = wal.health.halted();
     if report.is_restored {
         remove_backup_marker(&*wal.fs, report.read_only.as_deref())?;
@@ -146,7 +146,7 @@ fn remove_backup_marker(fs: &dyn Fs, read_only: Option<&str>) -> Result<()> {
 fn complete_report(wal: &Wal, logs: &[Arc<PublishedLog>], report: &mut RecoveryReport) {
     if wal.writer().format().lists_groups() {
         report.group_count = Some(logs.len() - 1);
-        report.groups = unhealthy_groups(wal);
+        report.groups = logs.iter().filter_map(|log| report_if_unhealthy(wal, log)).collect();
     }
     report.losses = logs.iter().filter_map(|log| restricting_loss(log)).collect();
     let mut corrupt = report.groups.iter().filter_map(|group| group.damage.as_ref());
@@ -167,17 +167,14 @@ fn restricting_loss(log: &PublishedLog) -> Option<(Option<u64>, DataLoss)> {
     Some(((log.number != 0).then_some(log.key), loss))
 }
 
-/// Reports the groups that are corrupt, have faulty entries or may have lost their tail.
-fn unhealthy_groups(wal: &Wal) -> Vec<GroupReport> {
-    let report = |log: &Arc<PublishedLog>| {
-        let damage = wal.damage_of(log);
-        let maybe_lost = log.version().state.maybe_lost;
-        let faulty: Vec<EntryId> = log.faulty_entries().into_iter().map(|entry| entry.id).collect();
-        let is_healthy = damage.is_none() && maybe_lost.is_none() && faulty.is_empty();
-        let key = (log.number != 0).then_some(log.key);
-        (!is_healthy).then_some(GroupReport { key, damage, maybe_lost, faulty })
-    };
-    wal.logs().iter().filter_map(report).collect()
+/// Reports a group that is corrupt, has faulty entries or may have lost its tail.
+fn report_if_unhealthy(wal: &Wal, log: &Arc<PublishedLog>) -> Option<GroupReport> {
+    let damage = wal.damage_of(log);
+    let maybe_lost = log.version().state.maybe_lost;
+    let faulty: Vec<EntryId> = log.faulty_entries().into_iter().map(|entry| entry.id).collect();
+    let is_healthy = damage.is_none() && maybe_lost.is_none() && faulty.is_empty();
+    let key = (log.number != 0).then_some(log.key);
+    (!is_healthy).then_some(GroupReport { key, damage, maybe_lost, faulty })
 }
 
 /// The changes that an open makes to the files that it has found.
@@ -264,7 +261,8 @@ impl<'a> Committer<'a> {
         }
         let count = self.removed.len();
         let needed = self.queue_rebuilt_indexes();
-        self.remove(self.replaced(), self.found.indexes.keys().filter(|id| !needed.contains(id)));
+        let indexes = self.found.indexes.keys().filter(|id| !needed.contains(id));
+        self.remove(file_names(self.replaced(), indexes));
         self.removed.len() > count
     }
 
@@ -344,19 +342,15 @@ impl<'a> Committer<'a> {
         let segments = self.found.segments.keys().filter(|id| !keep.contains(id));
         let indexes = self.found.indexes.keys().filter(|id| !keep.contains(id));
         if self.wal.writer().stream.active().created_by_process {
-            return self.remove(segments, indexes);
+            return self.remove(file_names(segments, indexes));
         }
         for name in file_names(segments, indexes) {
             self.wal.leftovers.add(Dir::Root, &name);
         }
     }
 
-    fn remove(
-        &mut self,
-        segments: impl Iterator<Item = &'a SegmentId>,
-        indexes: impl Iterator<Item = &'a SegmentId>,
-    ) {
-        for name in file_names(segments, indexes) {
+    fn remove(&mut self, names: impl Iterator<Item = String>) {
+        for name in names {
             let (fs, options) = (&*self.wal.fs, &self.wal.options);
             // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
             let deleted = match classify(Dir::Root, &name) {

@@ -87,7 +87,7 @@ impl<'a> Damage<'a> {
         self.assess_if(is_unexpected)?;
         let Some(assessment) = &self.assessment else { return Ok(()) };
         for (&number, &cause) in &assessment.newly_corrupt {
-            if logs.get(number).is_some() {
+            if logs.groups.contains_key(&number) {
                 logs.corrupt_groups.entry(number).or_insert(cause);
             }
         }
@@ -103,12 +103,9 @@ impl<'a> Damage<'a> {
             let wanted = chain.segments.iter().filter(|it| is_wanted(it.index));
             wanted.map(|it| it.segment.id()).collect()
         };
-        let mut found = Suspects {
-            entries: Vec::new(),
-            segments: Vec::new(),
-            searched: with(IndexUse::needs_search),
-            flagged: with(|index| index == IndexUse::Flagged),
-        };
+        let searched = with(IndexUse::needs_search);
+        let flagged = with(|index| index == IndexUse::Flagged);
+        let mut found = Suspects { entries: Vec::new(), segments: Vec::new(), searched, flagged };
         let Some(assessment) = &self.assessment else { return Ok(found) };
         if on_damage == OnDamage::Refuse {
             check_batches(&assessment.defects, &with(|index| index == IndexUse::Zeroed))?;
@@ -138,11 +135,9 @@ impl<'a> Damage<'a> {
         let mut batches = BTreeMap::new();
         for Defect { site, finding, evidence, effect, .. } in defects {
             if finding.code == Code::W102 {
+                let (from, to) = (finding.offset, finding.offset + finding.len);
                 let file = finding.file.clone();
-                let to = finding.offset + finding.len;
-                let missing =
-                    MissingMarkers { file, from: finding.offset, to, evidence: *evidence };
-                report.missing_markers.push(missing);
+                report.missing_markers.push(MissingMarkers { file, from, to, evidence: *evidence });
             } else if finding.len > 0 && !finding.is_not_zero() {
                 *batches.entry(site).or_insert(true) &= *effect == Effect::Harmless;
             }
@@ -173,7 +168,8 @@ fn check_payloads(defects: &[Defect]) -> Result<()> {
 impl ReplayState {
     /// Returns the logs of the groups that are not corrupt.
     fn usable(&self) -> impl Iterator<Item = (GroupNumber, &Version)> {
-        self.iter().filter(|(number, _)| !self.corrupt_groups.contains_key(number))
+        let all = self.groups.iter().map(|(&number, group)| (number, &group.version));
+        all.filter(|(number, _)| !self.corrupt_groups.contains_key(number))
     }
 
     /// Keeps a log from opening whose index cannot serve all of its entries. The assessment has

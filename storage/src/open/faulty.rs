@@ -25,7 +25,7 @@ use crate::{
 const UNCOMMITTED_READ_MAX: u64 = 64 << 20;
 /// After this many I/O errors, the rest of a flagged segment is left to the scrubber, because each
 /// read of a bad sector can take seconds.
-const IO_ERRORS_MAX: u32 = 16;
+const IO_ERRORS_MAX: usize = 16;
 
 /// The evidence of faulty entries that the diagnosis has found.
 pub(super) struct Suspects {
@@ -53,7 +53,10 @@ impl Suspects {
         for segment in &searched {
             let search = Search::scan(logs, segment, 0, |_| true);
             let has_gap = search.has_gap;
-            let is_readable = are_others_readable(search);
+            let mut errors = search.read_others().peekable();
+            let is_readable = errors.peek().is_none();
+            // The remaining reads record their faulty entries too.
+            errors.filter(|e| matches!(e, Error::Io { .. })).take(IO_ERRORS_MAX).for_each(drop);
             if has_gap || !is_readable {
                 wal.read_shared.damaged_segments.insert(segment.id());
             }
@@ -81,20 +84,6 @@ impl Suspects {
         }
         read_abandoned(logs);
     }
-}
-
-/// Completes `search`, and returns whether all of its entries are readable.
-fn are_others_readable(search: Search<'_>) -> bool {
-    let mut is_readable = true;
-    let mut io_errors = 0;
-    for error in search.read_others() {
-        is_readable = false;
-        io_errors += u32::from(matches!(error, Error::Io { .. }));
-        if io_errors == IO_ERRORS_MAX {
-            break;
-        }
-    }
-    is_readable
 }
 
 /// Reads the entries that a rewrite has stored without their payload.

@@ -17,7 +17,7 @@ pub(super) type IndexWithRows = (SegmentIndex, Option<Arc<LazyRows>>);
 
 /// One builder per existing group, sorted by group number.
 #[derive(Debug)]
-pub(crate) struct IndexBuilders(Vec<(GroupNumber, EntryIndexBuilder)>);
+pub(crate) struct IndexBuilders(pub(super) Vec<(GroupNumber, EntryIndexBuilder)>);
 
 impl IndexBuilders {
     /// Creates a builder for each group listed in the segment's State.
@@ -44,10 +44,5 @@ impl IndexBuilders {
                 builder.add(segment, index, lazy_rows);
             }
         }
-    }
-
-    /// Returns the builders, starting with that of group 0.
-    pub(super) fn into_builders(self) -> impl Iterator<Item = EntryIndexBuilder> {
-        self.0.into_iter().map(|(_, builder)| builder)
     }
 }

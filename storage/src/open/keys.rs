@@ -34,8 +34,7 @@ pub(super) fn check(
 ) -> Result<()> {
     for &id in segments.keys().rev() {
         if let Some(segment) = unless_lost(SegmentFile::open(fs, id))? {
-            unlock(fs, &segment.header, options)?;
-            return Ok(());
+            return unlock(fs, &segment.header, options).map(drop);
         }
     }
     Ok(())

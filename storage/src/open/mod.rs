@@ -38,7 +38,7 @@ pub(crate) use self::{commit::remove_temporary, faulty::read_uncommitted};
 use std::{any::Any, collections::BTreeSet, sync::Arc, time::Instant};
 
 use crate::{
-    assess::{effect::tail_loss, records::losses_in},
+    assess::records::losses_in,
     batch::groups::{GroupNumber, corruption::CorruptGroups},
     core::tail::{Tail, TailBatch},
     directory::{Inventory, is_backup_copy, is_log, lock, occupied},
@@ -47,12 +47,11 @@ use crate::{
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs, LockState, disk::is_unreadable, reread::Reread},
     group::{Version, index::load::read_sealed_end},
-    hard_state::data_loss::DataLoss,
     layout::SegmentId,
     metrics,
     open::batch_list::Keep,
     open::{
-        batch_list::{BatchRecord, Totals},
+        batch_list::{BatchList, BatchRecord, Totals},
         commit::commit,
         damage::Damage,
         early_replay::read_and_replay,
@@ -228,10 +227,7 @@ struct Diagnosis {
     offsets: WriteOffsets,
     /// The last batches of the newest segment, which the successor may have to copy.
     tail: Tail,
-    /// The newest segment is small and ends cleanly, so its successor replaces it.
-    replaces_tail: bool,
-    /// The successor copies no batch, so the newest segment must be synced.
-    seals_all: bool,
+    plan: TailPlan,
     /// The effective policy for entries with corrupt payloads.
     on_damage: OnDamage,
     faulty: Suspects,
@@ -290,7 +286,7 @@ fn read_newest(
     let mut chain = None;
     let (outline, logs) = read_and_replay(found, None, keep, |outline| {
         // The segment that causes an error may be obsolete. If not, the second attempt reports it.
-        let (loaded, logs) = begin_replay(shared, inventory, found, outline).ok()?;
+        let (loaded, logs) = load_chain(shared, &inventory.segments, found, outline).ok()?;
         chain = Some(loaded);
         Some(logs)
     })?;
@@ -305,25 +301,16 @@ fn read_newest(
     Ok((outline, early))
 }
 
-/// Loads the chain, and returns the logs at the start of the `newest` segment.
-fn begin_replay(
-    fs: &Arc<dyn Fs>,
-    inventory: &Inventory,
-    newest: &SegmentFile,
-    outline: &SegmentOutline,
-) -> Result<(Chain, ReplayState)> {
-    let (chain, builders) = load_chain(fs, &inventory.segments, &newest.header, outline)?;
-    let segment = Arc::new(newest.clone().into_segment(outline.group0().end()));
-    Ok((chain, ReplayState::begin(outline, builders, segment)))
-}
-
 /// Which batches of the newest segment the successor may have to copy.
 #[derive(Clone, Copy)]
 struct TailPlan {
     /// The segment is intact, and so small that all of its batches can be copied.
     is_small: bool,
+    /// The segment is small and ends cleanly, so its successor replaces it.
+    replaces_tail: bool,
     /// The successor must follow the end of valid data. State holds an `Ordered` slot as of the
-    /// sealed length, so it would lack a value that is corrupt there and only replaced later.
+    /// sealed length, so it would lack a value that is corrupt there and only replaced later. The
+    /// successor then copies no batch, so the segment must be synced.
     seals_all: bool,
     /// The position of the record at whose end the segment can be sealed.
     proven: usize,
@@ -337,11 +324,16 @@ impl TailPlan {
         let is_small = outline.condition == Condition::Intact
             && outline.batches.totals.len <= replace_max(options)
             && !(header.confines_damage() && outline.may_record_repair(header.initial_synced_len));
-        let sealable = outline.last_sealable(found, fs.block());
+        let WalkEnd { valid_end, row, verdict, .. } = outline.ending;
+        // After a read error, assuming a tag only copies more.
+        let has_tag = |end| found.has_tag(end).unwrap_or(true);
+        let sealable = outline.batches.last_sealable(header, valid_end, fs.block(), has_tag);
         let seals_all = outline.last_replacement > sealable;
         let proven = if seals_all { outline.batches.len() - 1 } else { sealable };
         let is_loaded = !seals_all && (is_small || may_be_standby(fs, outline, found.len));
-        Self { is_small, seals_all, proven, is_loaded }
+        let ends_cleanly = row == Some(Row::Zeros) && verdict == Verdict::CleanEnd;
+        let replaces_tail = is_small && !seals_all && ends_cleanly;
+        Self { is_small, replaces_tail, seals_all, proven, is_loaded }
     }
 }
 
@@ -358,13 +350,12 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         outline.mark_corrupt(header.id, losses_in(fs, &found, None)?);
     }
     let is_restored = !options.open_arguments.keeps_backup_marker && is_backup_copy(fs)?;
-    let TailPlan { is_small, seals_all, proven, is_loaded } =
-        TailPlan::of(fs, &found, &outline, options);
-    let early = early.filter(|_| !is_loaded);
+    let plan = TailPlan::of(fs, &found, &outline, options);
+    let early = early.filter(|_| !plan.is_loaded);
     let is_unread = early.is_none();
     let (chain, mut newest) =
-        early.map_or_else(|| begin_replay(shared, &inventory, &found, &outline), Ok)?;
-    damage.assess_if(chain.is_damaged)?;
+        early.map_or_else(|| load_chain(shared, &inventory.segments, &found, &outline), Ok)?;
+    damage.assess_if(chain.is_damaged())?;
     if outline.condition == Condition::Intact {
         newest.segment.verified.trust_all();
     }
@@ -372,15 +363,8 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         // The open would delete it with the other segment files outside the chain.
         return Err(Error::corrupt(segment_path(fs, id), 0, Reason::ForeignLog, Evidence::Chain));
     }
-    let replaces_tail = is_small
-        && !seals_all
-        && outline.ending.row == Some(Row::Zeros)
-        && outline.ending.verdict == Verdict::CleanEnd;
-    let base_pos = if is_loaded { 0 } else { proven };
-    let proven_end = outline.batches.kept[proven - outline.batches.released_count].end;
-    let tail = FoundTail::new(if is_small { 0 } else { proven_end }, fs.block());
-    let (base, tail) = replay_all(&mut newest, &outline, (&found, is_unread), (base_pos, tail))?;
-    apply_ending(&mut newest, &outline, is_restored)?;
+    let (base, tail) = replay_all(&mut newest, &outline, (&found, is_unread), plan, fs.block())?;
+    newest.apply_ending(&outline, is_restored)?;
     newest.inherit_losses(&options.open_arguments.inherited_losses);
     let mut report = report_of(&chain.segments, &outline, &newest, &inventory);
     report.is_restored = is_restored;
@@ -390,74 +374,37 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let on_damage = if header.confines_damage() { OnDamage::Faulty } else { options.on_damage };
     let faulty = damage.suspects(&chain, on_damage)?;
     let quarantined = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
-    let sealed = chain.segments;
-    let tail = tail.finish(base, is_loaded);
     let mut durable = base;
-    let mut unproven = tail.batches().count();
-    if is_loaded {
-        let after = outline.batches.kept.iter().skip(proven + 1 - outline.batches.released_count);
-        unproven = after.filter(|item| item.changes.is_some()).count();
-        if !is_small && let Some(last) = tail.batches().rev().nth(unproven) {
+    report.batches_again = tail.batches().count();
+    if plan.is_loaded {
+        let BatchList { kept, released_count, .. } = &outline.batches;
+        let after = kept.iter().skip(plan.proven + 1 - released_count);
+        report.batches_again = after.filter(|item| item.changes.is_some()).count();
+        let last_proven = tail.batches().rev().nth(report.batches_again);
+        if let Some(last) = last_proven.filter(|_| !plan.is_small) {
             durable = DurablePoint { end: last.end, seq: last.seq };
         }
     }
-    report.batches_again = unproven;
+    if durable.seq > outline.ending.seq {
+        // The sequence numbers go back after a gap, which no writer and no disk fault can cause.
+        return Err(Error::corrupt(&found.path, durable.end, Reason::Meaning, Evidence::Chain));
+    }
+    let synced = WriteOffsets::new(fs.block(), durable.seq, durable.end);
     Ok(Diagnosis {
         codec,
-        sealed,
+        sealed: chain.segments,
         inventory,
         newly_corrupt: newest.newly_corrupt(&outline),
         newest,
         next_group: header.recorded(outline.hard_states.shared).map(|shared| shared.next_group),
-        offsets: write_offsets(fs, header.id, &outline, durable)?,
+        offsets: synced.with_unsynced(outline.ending.seq, outline.ending.valid_end),
         tail,
-        replaces_tail,
-        seals_all,
+        plan,
         on_damage,
         faulty,
         quarantined,
         report,
     })
-}
-
-/// Returns the writer's position in the newest segment, `id`.
-fn write_offsets(
-    fs: &dyn Fs,
-    id: SegmentId,
-    outline: &SegmentOutline,
-    durable: DurablePoint,
-) -> Result<WriteOffsets> {
-    let ending = &outline.ending;
-    if durable.seq > ending.seq {
-        // The sequence numbers go back after a gap, which no writer and no disk fault can cause.
-        let path = segment_path(fs, id);
-        return Err(Error::corrupt(path, durable.end, Reason::Meaning, Evidence::Chain));
-    }
-    let synced = WriteOffsets::new(fs.block(), durable.seq, durable.end);
-    Ok(synced.with_unsynced(ending.seq, ending.valid_end))
-}
-
-/// Applies the newest hard states, and records what the end of the newest segment may have lost.
-/// A log that `is_restored` from a backup lacks all later writes, like a truncated one.
-fn apply_ending(
-    newest: &mut ReplayState,
-    outline: &SegmentOutline,
-    is_restored: bool,
-) -> Result<()> {
-    let SegmentOutline { ending, hard_states, .. } = outline;
-    newest.apply_hard_states(hard_states, ending.valid_end)?;
-    for (&number, group) in &mut newest.groups {
-        let Version { state, seq, .. } = &mut group.version;
-        let loss = tail_loss(ending, hard_states, number, *seq);
-        let Some(loss) = loss.max(is_restored.then_some(DataLoss::Vote)) else { continue };
-        state.mark_tail_lost();
-        if loss == DataLoss::Vote {
-            // The successor's State stores this mark. The application therefore learns that the
-            // file was truncated even if the process crashes before it reads the report.
-            state.record_loss(loss);
-        }
-    }
-    Ok(())
 }
 
 /// Whether the newest segment may be a standby file of the ballast, or hold the rewrites of an
@@ -476,15 +423,19 @@ fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool 
         })
 }
 
-/// Replays the batches of the newest segment. Returns the end of the record at position `base_pos`,
-/// and the batches after it, which the successor may have to copy. `is_unread` is set unless the
-/// released records of `file` have been replayed.
+/// Replays the batches of the newest segment. Returns the point after which the successor may have
+/// to copy batches, and those batches. `is_unread` is set unless the released records of `file`
+/// have been replayed.
 fn replay_all(
     replayed: &mut ReplayState,
     outline: &SegmentOutline,
     (file, is_unread): (&SegmentFile, bool),
-    (base_pos, mut tail): (usize, FoundTail),
-) -> Result<(DurablePoint, FoundTail)> {
+    plan: TailPlan,
+    block: u64,
+) -> Result<(DurablePoint, Tail)> {
+    let base_pos = if plan.is_loaded { 0 } else { plan.proven };
+    let proven_end = outline.batches.kept[plan.proven - outline.batches.released_count].end;
+    let mut tail = FoundTail::new(if plan.is_small { 0 } else { proven_end }, block);
     let newest_segment = Arc::clone(&replayed.segment);
     let mut position = if is_unread { 0 } else { outline.batches.released_count };
     let mut base = DurablePoint { end: outline.ending.valid_end, seq: 0 };
@@ -513,15 +464,13 @@ fn replay_all(
     }
     outline.batches.kept.iter().try_for_each(replay)?;
     newest_segment.set_recent(ring.unwrap_or(Ring::at(outline.ending.valid_end)));
-    for version in replayed.versions() {
-        let first = version.state.first;
-        let next = version.state.next;
-        if version.state.last.is_none() && first < next {
+    for Version { state, index, .. } in replayed.versions() {
+        if state.last.is_none() && state.first < state.next {
             // State may lack the last ID if a later trim had already released the older segments.
-            version.state.last = version.index.id(next - 1);
+            state.last = index.id(state.next - 1);
         }
     }
-    Ok((base, tail))
+    Ok((base, tail.finish(base, plan.is_loaded)))
 }
 
 fn report_of(

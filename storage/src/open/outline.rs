@@ -16,16 +16,14 @@ use crate::{
         Class, SlotId,
         change::Change,
         groups::{
-            GroupNumber,
+            GroupNumber, NewGroup,
             changes::GroupChanges,
             corruption::CorruptGroups,
             hard_states::{LatestHardStates, LiveGroup},
             rows::StateRow,
         },
-        hard_state::GroupHardState,
         state::LogState,
     },
-    entry::Index,
     error::{Reason, Result},
     layout::SegmentId,
     open::batch_list::{BatchList, BatchRecord, Keep},
@@ -88,12 +86,10 @@ impl SegmentOutline {
         }
         for (&number, corruption) in &self.corrupt_groups {
             if (corruption.segment, corruption.reason) == (segment, Reason::State)
-                && let Some(LiveGroup { created, hard_state }) =
-                    self.hard_states.others.get(&number)
+                && let Some(group) = self.hard_states.others.get(&number)
                 && !self.rows.contains_key(&number)
             {
-                self.rows
-                    .insert(number, substitute_row(number, created.key, created.first, hard_state));
+                self.rows.insert(number, substitute_row(number, group));
                 self.lost_rows.push(number);
             }
         }
@@ -108,12 +104,6 @@ impl SegmentOutline {
         all
     }
 
-    /// Returns group 0's first index at the end of the segment, and its lowest truncation point.
-    pub(super) fn first_index_and_truncation(&self) -> (Index, Option<Index>) {
-        let totals = &self.batches.totals;
-        (totals.first.unwrap_or(self.group0().first), totals.lowest_truncation)
-    }
-
     /// Returns whether the segment may have been written by a repair that dropped entries: it was
     /// created with a truncation or reset of a group whose row reports a loss.
     ///
@@ -122,15 +112,6 @@ impl SegmentOutline {
     /// record of the truncation.
     pub(super) fn may_record_repair(&self, initial_synced_len: u64) -> bool {
         self.batches.totals.first_drop_after_loss.is_some_and(|end| end <= initial_synced_len)
-    }
-
-    /// Returns the position of the record at whose end the segment can be sealed. That is the last
-    /// record that is proven durable and ends before the block containing the first unproven
-    /// record. See "Succession" in docs/format.md.
-    pub(crate) fn last_sealable(&self, segment: &SegmentFile, block: u64) -> usize {
-        // After a read error, assuming a tag only copies more.
-        let has_tag = |end| segment.has_tag(end).unwrap_or(true);
-        self.batches.last_sealable(&segment.header, self.ending.valid_end, block, has_tag)
     }
 
     /// Passes the released records of `segment` to `each`, by scanning it again.
@@ -160,52 +141,7 @@ impl SegmentOutline {
             |it: &Self| (it.batches.len(), it.ending.valid_end, it.batches.totals.clone());
         if summary(&again) == summary(self) { result } else { Err(segment.changed()) }
     }
-}
 
-fn substitute_row(
-    number: GroupNumber,
-    key: u64,
-    first: Index,
-    hard_state: &GroupHardState,
-) -> StateRow<LogState> {
-    let mut state = LogState::new(first);
-    hard_state.copy_to(&mut state);
-    StateRow { number, key, state, ..StateRow::default() }
-}
-
-/// Scans a segment. `sealed` is the sealed length recorded by its successor, if it has one.
-/// `release` receives the records that are not kept, with the outline so far.
-///
-/// # Errors
-/// `Corrupt` if an undamaged State has no row for group 0; `Io`.
-pub(crate) fn read_segment(
-    segment: &SegmentFile,
-    sealed: Option<u64>,
-    keep: Keep,
-    mut release: impl FnMut(&SegmentOutline, &BatchRecord),
-) -> Result<SegmentOutline> {
-    let mut outline = SegmentOutline::default();
-    let (ending, hard_states) = segment.walk(sealed, WalkChecks::Basic, |event| {
-        outline.on_event(segment, event);
-        let end = outline.ending.valid_end;
-        if let Some(count) = outline.batches.releasable_count(&segment.header, end, keep) {
-            outline.batches.kept.range(..count).for_each(|item| release(&outline, item));
-            outline.batches.release(count, end);
-        }
-        ControlFlow::Continue(())
-    })?;
-    if !outline.rows.contains_key(&0) {
-        if outline.condition < Condition::LostChanges {
-            return Err(segment.corrupt_state());
-        }
-        outline.rows.insert(0, substitute_row(0, 0, 1, &hard_states.group0));
-        outline.lost_rows.push(0);
-    }
-    outline.batches.durable = outline.batches.durable.max(ending.durable);
-    Ok(SegmentOutline { ending, hard_states, ..outline })
-}
-
-impl SegmentOutline {
     fn on_event(&mut self, segment: &SegmentFile, event: WalkEvent<'_>) {
         let mut found = Condition::Intact;
         match event {
@@ -277,6 +213,46 @@ impl SegmentOutline {
             }
         }
     }
+}
+
+fn substitute_row(number: GroupNumber, group: &LiveGroup) -> StateRow<LogState> {
+    let mut state = LogState::new(group.created.first);
+    group.hard_state.copy_to(&mut state);
+    StateRow { number, key: group.created.key, state, ..StateRow::default() }
+}
+
+/// Scans a segment. `sealed` is the sealed length recorded by its successor, if it has one.
+/// `release` receives the records that are not kept, with the outline so far.
+///
+/// # Errors
+/// `Corrupt` if an undamaged State has no row for group 0; `Io`.
+pub(crate) fn read_segment(
+    segment: &SegmentFile,
+    sealed: Option<u64>,
+    keep: Keep,
+    mut release: impl FnMut(&SegmentOutline, &BatchRecord),
+) -> Result<SegmentOutline> {
+    let mut outline = SegmentOutline::default();
+    let (ending, hard_states) = segment.walk(sealed, WalkChecks::Basic, |event| {
+        outline.on_event(segment, event);
+        let end = outline.ending.valid_end;
+        if let Some(count) = outline.batches.releasable_count(&segment.header, end, keep) {
+            outline.batches.kept.range(..count).for_each(|item| release(&outline, item));
+            outline.batches.release(count, end);
+        }
+        ControlFlow::Continue(())
+    })?;
+    if !outline.rows.contains_key(&0) {
+        if outline.condition < Condition::LostChanges {
+            return Err(segment.corrupt_state());
+        }
+        let created = NewGroup { key: 0, first: 1 };
+        let group0 = LiveGroup { created, hard_state: hard_states.group0.clone() };
+        outline.rows.insert(0, substitute_row(0, &group0));
+        outline.lost_rows.push(0);
+    }
+    outline.batches.durable = outline.batches.durable.max(ending.durable);
+    Ok(SegmentOutline { ending, hard_states, ..outline })
 }
 
 #[cfg(test)]

@@ -29,9 +29,10 @@ use crate::{
     },
     directory::{Inventory, list},
     error::{Error, Result, unless_lost},
-    fs::{Access, Dir, Fs, read_full, write_full},
+    fs::{Access, Dir, Fs, write_full},
     layout::{SegmentId, index_name, segment_name},
     maintenance::quarantine,
+    segment::read_up_to,
 };
 
 const SEPARATOR: &str = ".at-";
@@ -39,12 +40,15 @@ const LIST: &str = "groups";
 /// No more than this many bytes of a list are read.
 const LIST_LEN_MAX: usize = 64 << 20;
 
+/// The name in `quarantine/` of each file of a state, by its original name.
+type Files = BTreeMap<String, String>;
+
 /// One preserved state of the directory.
 pub(crate) struct Preserved {
     /// The id of its newest segment.
     pub(crate) newest: SegmentId,
-    /// The name in `quarantine/` of each segment and index file.
-    pub(crate) files: BTreeMap<String, String>,
+    /// Its segments and index files.
+    pub(crate) files: Files,
     lines: BTreeSet<String>,
 }
 
@@ -54,23 +58,15 @@ impl Preserved {
     /// # Errors
     /// `Io`.
     pub(crate) fn all(fs: &dyn Fs) -> Result<Vec<Self>> {
-        let mut all = Vec::new();
-        for (newest, files) in list_states(fs)? {
-            all.extend(Self::read(fs, newest, files)?);
-        }
-        Ok(all)
+        let states = list_states(fs)?.into_iter();
+        states.filter_map(|(newest, files)| Self::read(fs, newest, files).transpose()).collect()
     }
 
-    fn read(
-        fs: &dyn Fs,
-        newest: SegmentId,
-        mut files: BTreeMap<String, String>,
-    ) -> Result<Option<Self>> {
+    fn read(fs: &dyn Fs, newest: SegmentId, mut files: Files) -> Result<Option<Self>> {
         let Some(name) = files.remove(LIST) else { return Ok(None) };
         let read = fs.open(Dir::Quarantine, &name, Access::Read).and_then(|file| {
             let len = usize::try_from(file.len()?).unwrap_or(usize::MAX);
-            let mut bytes = vec![0; len.min(LIST_LEN_MAX)];
-            read_full(&*file, &mut bytes, 0).map(|_| bytes)
+            read_up_to(&*file, 0, len.min(LIST_LEN_MAX))
         });
         let read = read.map_err(|e| Error::io("read", fs.file_path(Dir::Quarantine, &name), e));
         let Some(bytes) = unless_lost(read)? else { return Ok(None) };
@@ -90,9 +86,9 @@ fn group_line(number: GroupNumber, cause: &GroupCorruption) -> String {
     format!("group {number} segment {} offset {}", cause.segment, cause.offset)
 }
 
-/// Lists the files of each state, complete or not, by their original names.
-fn list_states(fs: &dyn Fs) -> Result<BTreeMap<SegmentId, BTreeMap<String, String>>> {
-    let mut states: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+/// Lists the files of each state, complete or not.
+fn list_states(fs: &dyn Fs) -> Result<BTreeMap<SegmentId, Files>> {
+    let mut states: BTreeMap<_, Files> = BTreeMap::new();
     for file in list(fs, Dir::Quarantine)? {
         if let Some((original, newest)) = file.name.rsplit_once(SEPARATOR)
             && let Ok(newest) = newest.parse::<SegmentId>()
@@ -162,7 +158,7 @@ pub(super) fn release(fs: &dyn Fs, corrupt: &CorruptGroups) {
     }
 }
 
-fn unlink_all(fs: &dyn Fs, files: &BTreeMap<String, String>) {
+fn unlink_all(fs: &dyn Fs, files: &Files) {
     for name in files.values() {
         // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
         if let Err(error) = fs.unlink(Dir::Quarantine, name) {

@@ -10,12 +10,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
+    assess::effect::tail_loss,
     batch::{
         groups::{
             GroupNumber, NewGroup,
             changes::GroupChanges,
             corruption::{CorruptGroups, GroupCorruption},
-            hard_states::{LatestHardStates, LiveGroup},
+            hard_states::LiveGroup,
         },
         state::LogState,
     },
@@ -24,10 +25,10 @@ use crate::{
         GroupEntry, GroupList, Version,
         index::{SegmentIndex, rewritten::SegmentRelease},
     },
-    hard_state::data_loss::InheritedLoss,
+    hard_state::data_loss::{DataLoss, InheritedLoss},
     layout::SegmentId,
     open::{batch_list::BatchRecord, index_builders::IndexBuilders, outline::SegmentOutline},
-    segment::Segment,
+    segment::{Segment, file::SegmentFile},
 };
 
 /// The log of every group at some point in a segment.
@@ -48,14 +49,15 @@ pub(crate) struct ReplayedGroup {
 }
 
 impl ReplayState {
-    /// Starts from the State of `segment` and the entries of the sealed segments. `builders` must
+    /// Starts from the State of `file` and the entries of the sealed segments. `builders` must
     /// have been created from `outline`.
     pub(crate) fn begin(
         outline: &SegmentOutline,
         builders: IndexBuilders,
-        segment: Arc<Segment>,
+        file: &SegmentFile,
     ) -> Self {
-        let groups = outline.rows.values().zip(builders.into_builders()).map(|(row, builder)| {
+        let segment = Arc::new(file.clone().into_segment(outline.group0().end()));
+        let groups = outline.rows.values().zip(builders.0).map(|(row, (_, builder))| {
             let mut index = builder.build(Arc::clone(&segment));
             index.trim(row.state.first);
             let version = Version { state: row.state.clone(), index, seq: row.last_write_seq };
@@ -76,11 +78,7 @@ impl ReplayState {
     }
 
     /// Returns the log of a group, or `None` if the group does not exist.
-    pub(crate) fn get(&self, number: GroupNumber) -> Option<&Version> {
-        self.groups.get(&number).map(|group| &group.version)
-    }
-
-    pub(super) fn get_mut(&mut self, number: GroupNumber) -> Option<&mut Version> {
+    fn get_mut(&mut self, number: GroupNumber) -> Option<&mut Version> {
         self.groups.get_mut(&number).map(|group| &mut group.version)
     }
 
@@ -109,7 +107,8 @@ impl ReplayState {
         let empty = |created: &NewGroup| Version::empty(created.first, Arc::clone(&self.segment));
         let all = changed.chain(rewritten.iter().map(|it| (it.number(), None)));
         all.filter_map(|(number, created)| {
-            Some((number, self.get(number).cloned().or_else(|| created.map(empty))?))
+            let current = self.groups.get(&number).map(|group| group.version.clone());
+            Some((number, current.or_else(|| created.map(empty))?))
         })
         .collect()
     }
@@ -171,16 +170,18 @@ impl ReplayState {
     }
 
     /// Takes the set of groups and their hard state from the newest valid batch headers, including
-    /// those past `valid_end`, the end of valid data.
+    /// those past the end of valid data, and records what that end may have lost. A log that
+    /// `is_restored` from a backup lacks all later writes, like a truncated one.
     ///
     /// # Errors
     /// `Corrupt` if a promise slot contradicts the group's other slots, which no writer and no disk
     /// fault can cause.
-    pub(crate) fn apply_hard_states(
+    pub(super) fn apply_ending(
         &mut self,
-        latest: &LatestHardStates,
-        valid_end: u64,
+        outline: &SegmentOutline,
+        is_restored: bool,
     ) -> Result<()> {
+        let SegmentOutline { ending, hard_states: latest, .. } = outline;
         let exists = |number: &GroupNumber| *number == 0 || latest.others.contains_key(number);
         self.groups.retain(|number, _| exists(number));
         self.corrupt_groups.retain(|number, _| exists(number));
@@ -192,7 +193,17 @@ impl ReplayState {
             if let Err(e) = group.version.restore_hard_state(newest) {
                 tracing::error!(error = %e, number, "replay failed: hard state is inconsistent with the log");
                 let path = &self.segment.path;
-                return Err(Error::corrupt(path, valid_end, Reason::Meaning, Evidence::Chain));
+                let end = ending.valid_end;
+                return Err(Error::corrupt(path, end, Reason::Meaning, Evidence::Chain));
+            }
+            let Version { state, seq, .. } = &mut group.version;
+            let loss = tail_loss(ending, latest, *number, *seq);
+            let Some(loss) = loss.max(is_restored.then_some(DataLoss::Vote)) else { continue };
+            state.mark_tail_lost();
+            if loss == DataLoss::Vote {
+                // The successor's State stores this mark. The application therefore learns that the
+                // file was truncated even if the process crashes before it reads the report.
+                state.record_loss(loss);
             }
         }
         Ok(())
@@ -216,17 +227,10 @@ impl ReplayState {
     }
 
     /// Takes the segment's index for group 0 and for each other group that it changed.
-    pub(crate) fn take_indexes(
-        &mut self,
-    ) -> impl Iterator<Item = (GroupNumber, SegmentIndex)> + use<> {
+    pub(crate) fn take_indexes(&mut self) -> impl Iterator<Item = (GroupNumber, SegmentIndex)> {
         let groups = std::mem::take(&mut self.groups).into_iter();
         let all = groups.map(|(number, group)| (number, group.version.active_index()));
         all.filter(|(number, index)| *number == 0 || !index.is_empty())
-    }
-
-    /// Returns the logs of all groups, with their numbers.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupNumber, &Version)> {
-        self.groups.iter().map(|(&number, group)| (number, &group.version))
     }
 
     pub(crate) fn versions(&mut self) -> impl Iterator<Item = &mut Version> {

@@ -161,38 +161,34 @@ impl RecoveryReport {
 
     /// Describes how the newest segment ended.
     fn fmt_tail(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let (Some((path, offset)), Some(verdict)) = (&self.end, self.verdict) {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let end = offset.saturating_add(self.dropped_bytes);
-            match verdict {
-                Verdict::CleanEnd => write!(f, "\n  {name} ends cleanly at {offset:#x}")?,
-                Verdict::Unproven if self.length == LengthVerdict::Truncated => {
-                    write!(f, "\n  {name} is truncated after {offset:#x}")?
-                }
-                Verdict::Unproven if self.unreadable.is_some() => write!(
-                    f,
-                    "\n  {name} is damaged after {offset:#x}: {}; check the disk",
-                    Evidence::Unreadable(self.unreadable.unwrap_or_default())
-                )?,
-                Verdict::Unproven if self.reused_file => write!(
-                    f,
-                    "\n  {name} ends at {offset:#x} in a recycled file, followed by data of an \
-                     older segment; any lost writes were not proven durable \
-                     (normal after a power failure)"
-                )?,
-                Verdict::Unproven => write!(
-                    f,
-                    "\n  {name}: unproven tail at {offset:#x}: ignored what lies between there and \
-                     {end:#x}, which was not proven durable (normal after a power failure)"
-                )?,
-                Verdict::MarkersMissing => write!(f, "\n  {name}: only markers are missing")?,
-                Verdict::Corrupt => write!(f, "\n  {name}: damaged at {offset:#x}")?,
+        let (Some((path, offset)), Some(verdict)) = (&self.end, self.verdict) else {
+            return Ok(());
+        };
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let end = offset.saturating_add(self.dropped_bytes);
+        match verdict {
+            Verdict::CleanEnd => write!(f, "\n  {name} ends cleanly at {offset:#x}")?,
+            Verdict::Unproven if self.length == LengthVerdict::Truncated => {
+                write!(f, "\n  {name} is truncated after {offset:#x}")?
             }
-            if let Some(warning) = self.length.warning() {
-                write!(f, "\n  {name}: {warning}")?;
+            Verdict::Unproven if let Some(why) = self.unreadable.map(Evidence::Unreadable) => {
+                write!(f, "\n  {name} is damaged after {offset:#x}: {why}; check the disk")?
             }
+            Verdict::Unproven if self.reused_file => write!(
+                f,
+                "\n  {name} ends at {offset:#x} in a recycled file, followed by data of an \
+                 older segment; any lost writes were not proven durable \
+                 (normal after a power failure)"
+            )?,
+            Verdict::Unproven => write!(
+                f,
+                "\n  {name}: unproven tail at {offset:#x}: ignored what lies between there and \
+                 {end:#x}, which was not proven durable (normal after a power failure)"
+            )?,
+            Verdict::MarkersMissing => write!(f, "\n  {name}: only markers are missing")?,
+            Verdict::Corrupt => write!(f, "\n  {name}: damaged at {offset:#x}")?,
         }
-        Ok(())
+        self.length.warning().map_or(Ok(()), |warning| write!(f, "\n  {name}: {warning}"))
     }
 
     /// Describes `maybe_lost`, which can be the index of an entry that the log has.
@@ -259,25 +255,22 @@ impl RecoveryReport {
                 write!(f, "\n  {name}: {count} entries are faulty, the first is {index}")?;
             }
         }
-        match self.groups.len().checked_sub(LISTED_MAX) {
-            None | Some(0) => Ok(()),
-            Some(more) => write!(f, "\n  {more} more groups are unhealthy"),
-        }
+        let more = self.groups.len().saturating_sub(LISTED_MAX);
+        if more > 0 { write!(f, "\n  {more} more groups are unhealthy") } else { Ok(()) }
     }
 }
 
 impl fmt::Display for RecoveryReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (first, next) = self.window;
-        let last = if next > first { Some(next - 1) } else { None };
         write!(f, "log {}: ", self.log_id)?;
-        match (self.group_count, last) {
-            (None, Some(last)) => write!(f, "entries {first}..{last}")?,
-            (None, None) => write!(f, "no entries, the next index is {next}")?,
-            (Some(count), last) => {
+        match self.group_count {
+            None if first < next => write!(f, "entries {first}..{}", next - 1)?,
+            None => write!(f, "no entries, the next index is {next}")?,
+            Some(count) => {
                 write!(f, "{count} group{}", if count == 1 { "" } else { "s" })?;
-                if let Some(last) = last {
-                    write!(f, ", entries {first}..{last} in the default log")?;
+                if first < next {
+                    write!(f, ", entries {first}..{} in the default log", next - 1)?;
                 }
             }
         }
@@ -305,13 +298,10 @@ impl fmt::Display for RecoveryReport {
         if self.harmless_damage > 0 {
             write!(f, "\n  {} damaged batches contain no live data", self.harmless_damage)?;
         }
-        for missing in &self.missing_markers {
-            let name = missing.file.file_name().unwrap_or_default().to_string_lossy();
-            let MissingMarkers { from, to, evidence, .. } = missing;
-            write!(
-                f,
-                "\n  {name}: only markers are missing between {from:#x} and {to:#x}: {evidence}"
-            )?;
+        for MissingMarkers { file, from, to, evidence } in &self.missing_markers {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            let range = format_args!("between {from:#x} and {to:#x}");
+            write!(f, "\n  {name}: only markers are missing {range}: {evidence}")?;
         }
         if !self.scanned.is_empty() {
             write!(f, "\n  rebuilt the index files of segments {:?}", self.scanned)?;
@@ -320,11 +310,8 @@ impl fmt::Display for RecoveryReport {
             write!(f, "\n  leftovers removed: {}", self.removed.join(", "))?;
         }
         if !self.foreign.is_empty() {
-            write!(
-                f,
-                "\n  unrecognized files, left alone: {}",
-                self.foreign.join(", ").escape_debug()
-            )?;
+            let names = self.foreign.join(", ");
+            write!(f, "\n  unrecognized files, left alone: {}", names.escape_debug())?;
         }
         if let Some(why) = &self.read_only {
             write!(f, "\n  READ ONLY for now: {why}")?;

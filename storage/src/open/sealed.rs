@@ -25,7 +25,7 @@ use crate::{
         load::RowWindow,
     },
     layout::SegmentId,
-    open::batch_list::Keep,
+    open::batch_list::{Keep, Totals},
     open::{
         early_replay::read_and_replay,
         index_builders::{IndexBuilders, IndexWithRows},
@@ -46,8 +46,6 @@ pub(crate) struct Chain {
     pub(crate) segments: Vec<ChainSegment>,
     /// The oldest segment that is missing or entirely unusable.
     pub(crate) oldest_lost: Option<SegmentId>,
-    /// Some segment is lost or damaged. A damage flag does not count, because it stops no group.
-    pub(crate) is_damaged: bool,
     /// The first segment file outside the chain that belongs to another log.
     pub(crate) foreign: Option<SegmentId>,
 }
@@ -67,6 +65,12 @@ pub(crate) struct ChainSegment {
 }
 
 impl Chain {
+    /// Whether some segment is lost or damaged. A damage flag does not count, because it stops no
+    /// group.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.oldest_lost.is_some() || self.segments.iter().any(|sealed| sealed.is_damaged)
+    }
+
     /// Takes a chain that was loaded before the end of `newest` was known. Returns the segments that
     /// [`load_chain`] would load for the complete `outline`, if it misses none and the others are
     /// undamaged.
@@ -86,10 +90,8 @@ impl Chain {
             next = self.segments.get(count).filter(is_named)?.next_link(&walk);
             count += 1;
         }
-        let obsolete = self.segments.split_off(count);
-        let has_damage = |all: &[ChainSegment]| all.iter().any(|sealed| sealed.is_damaged);
-        let is_damaged = has_damage(&self.segments);
-        (!has_damage(&obsolete)).then_some(Self { oldest_lost: None, is_damaged, ..self })
+        let drops_damage = self.segments.drain(count..).any(|sealed| sealed.is_damaged);
+        (!drops_damage).then_some(Self { oldest_lost: None, ..self })
     }
 }
 
@@ -108,25 +110,26 @@ fn begin_walk<'a>(
     newest: &SegmentHeader,
     outline: &SegmentOutline,
 ) -> (ChainWalk<'a>, Option<Link>) {
-    let (first, lowest_truncation) = outline.first_index_and_truncation();
+    let Totals { first, lowest_truncation, .. } = outline.batches.totals;
+    let first = first.unwrap_or(outline.group0().first);
     let walk = ChainWalk::new(fs, files, newest, outline.hard_states.shared, Some(first));
     let older = OlderEntries { end: outline.group0().end(), lowest_truncation };
     let link = walk.next(newest, Some(older));
     (walk, link)
 }
 
-/// Loads the segments before `newest` and adds each to the index builders of the groups. `files`
-/// lists the segment files in the directory.
+/// Loads the segments before `newest`, and returns them with the logs at its start. `files` lists
+/// the segment files in the directory.
 ///
 /// # Errors
 /// `NewerFormat`, `Io`.
 pub(crate) fn load_chain(
     fs: &Arc<dyn Fs>,
     files: &BTreeMap<SegmentId, u64>,
-    newest: &SegmentHeader,
+    newest: &SegmentFile,
     outline: &SegmentOutline,
-) -> Result<(Chain, IndexBuilders)> {
-    let (walk, mut next) = begin_walk(&**fs, files, newest, outline);
+) -> Result<(Chain, ReplayState)> {
+    let (walk, mut next) = begin_walk(&**fs, files, &newest.header, outline);
     let mut chain = Chain::default();
     let mut builders = IndexBuilders::of(outline);
     let corrupt_groups = outline.all_corrupt_groups();
@@ -139,12 +142,10 @@ pub(crate) fn load_chain(
                 loaded.lowest_truncation = group0.and_then(|index| index.lowest_truncation);
                 let next = loaded.next_link(&walk);
                 builders.add(&loaded.segment, indexes);
-                chain.is_damaged |= loaded.is_damaged;
                 chain.segments.push(loaded);
                 next
             }
             Err(Error::Corrupt(_)) => {
-                chain.is_damaged = true;
                 chain.oldest_lost = Some(link.record.id);
                 walk.skip(&link)?.resume
             }
@@ -152,9 +153,9 @@ pub(crate) fn load_chain(
         };
     }
     let ids = chain.segments.iter().map(|sealed| sealed.segment.id());
-    let ids: BTreeSet<SegmentId> = ids.chain([newest.id]).collect();
+    let ids: BTreeSet<SegmentId> = ids.chain([newest.header.id]).collect();
     chain.foreign = walk.foreign(&ids)?.first().copied();
-    Ok((chain, builders))
+    Ok((chain, ReplayState::begin(outline, builders, newest)))
 }
 
 /// Returns the contents of the index file of the segment that `record` names, if a scan reads all
@@ -175,10 +176,8 @@ fn scan(
     mark_corrupt: impl FnOnce(&mut SegmentOutline) -> Result<()>,
 ) -> Result<(SegmentOutline, ReplayState)> {
     let sealed = Some(record.sealed_len);
-    let begin = |outline: &SegmentOutline| {
-        let isolated = Arc::new(file.clone().into_segment(outline.group0().end()));
-        ReplayState::begin(outline, IndexBuilders::of(outline), isolated)
-    };
+    let begin =
+        |outline: &SegmentOutline| ReplayState::begin(outline, IndexBuilders::of(outline), file);
     let (mut outline, mut early) =
         read_and_replay(file, sealed, Keep::NOTHING, |outline| Some(begin(outline)))?;
     if outline.ending.seq != record.last_seq {
@@ -304,12 +303,13 @@ impl SealedSegment {
             Ok(())
         })
     }
+}
 
+impl LoadRows for SealedSegment {
     fn read_rows(&self, rows: &RowsInfo) -> Result<Option<Vec<IndexRow>>> {
         lock_unpoisoned(&self.row_window).read(&*self.fs, self.link.record.id, rows)
     }
 
-    /// Returns the rows of one group from a scan of the segment.
     fn scan_rows(&self, number: GroupNumber) -> Result<Vec<IndexRow>> {
         let mut known = lock_unpoisoned(&self.scanned_rows);
         let scanned = match &mut *known {
@@ -330,23 +330,5 @@ impl SealedSegment {
             return Err(Error::corrupt(path, offset, Reason::BatchHead, Evidence::Sealed));
         }
         Ok(scanned.rows.get(&number).cloned().unwrap_or_default())
-    }
-}
-
-impl LoadRows for SealedSegment {
-    /// Scans the segment if the index file has been deleted or corrupted since the open, or cannot
-    /// be read now.
-    fn load(&self, number: GroupNumber, rows: &RowsInfo) -> Result<Vec<IndexRow>> {
-        match self.read_rows(rows) {
-            Ok(Some(rows)) => Ok(rows),
-            Ok(None) => self.scan_rows(number),
-            // The index file may be intact, so damage that stops the scan is no loss.
-            Err(e) => self.scan_rows(number).map_err(|_| e),
-        }
-    }
-
-    fn load_indexed(&self, rows: &RowsInfo) -> Option<Vec<IndexRow>> {
-        // The rows are optional here. A read uses `load`, which reports the error.
-        self.read_rows(rows).ok().flatten()
     }
 }

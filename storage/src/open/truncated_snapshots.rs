@@ -59,17 +59,10 @@ pub(crate) fn remove_lost(wal: &Wal, log: &PublishedLog, ops: &[Op<'_>]) -> Resu
 /// Moves the snapshots of the groups from number `next_group` on, if a lost vote is recorded. The lost
 /// end of the log may have added those groups, and a later open would take them for removed ones.
 pub(super) fn keep_of_lost_groups(wal: &Wal, found: &Inventory, next_group: GroupNumber) {
-    let files = found.snapshot_files().map(|(name, _)| name);
-    let names: Vec<_> = files.filter(|name| name.group >= next_group.max(1)).collect();
-    let has_lost_vote = || {
-        let writer = wal.writer();
-        let default_log = writer.groups.log(0);
-        default_log.is_some_and(|log| log.version().state.data_loss() == Some(DataLoss::Vote))
-    };
-    if names.is_empty() || !has_lost_vote() {
+    if wal.group0.version().state.data_loss() != Some(DataLoss::Vote) {
         return;
     }
-    for name in names {
+    for (name, _) in found.snapshot_files().filter(|(name, _)| name.group >= next_group.max(1)) {
         tracing::warn!(file = name.file_name(), "moving a snapshot of a lost group to quarantine/");
         // The other groups must open even if the disk is full.
         if let Err(error) = make_dirs(wal).and_then(|()| move_to_quarantine(wal, name)) {

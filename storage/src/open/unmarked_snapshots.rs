@@ -23,35 +23,23 @@ pub(super) fn remove_surplus(wal: &Wal, found: &Inventory) -> Vec<String> {
         return Vec::new();
     }
     let mut removed = Vec::new();
-    for name in surplus(wal, by_group, kept) {
-        // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
-        match wal.snapshots.remove(name) {
-            Ok(()) => removed.push(format!("{}/{}", Dir::Snapshots.name(), name.file_name())),
-            Err(e) => report(&*wal.fs, "delete snapshots", &e),
-        }
-    }
-    removed
-}
-
-/// Selects the files to remove. A damaged group keeps all, because its repair may need one whose
-/// mark was lost.
-fn surplus(
-    wal: &Wal,
-    mut by_group: BTreeMap<GroupNumber, Vec<SnapshotName>>,
-    kept: usize,
-) -> Vec<SnapshotName> {
-    let writer = wal.writer();
-    let mut surplus = Vec::new();
-    for log in writer.groups.logs().iter().filter(|log| log.corruption.is_none()) {
+    // A damaged group keeps all files, because its repair may need one whose mark was lost.
+    for log in wal.logs().iter().filter(|log| log.corruption.is_none()) {
         let Some(mut names) = by_group.remove(&log.number) else { continue };
         let state = &log.version().state;
         let marked = state.mark.map(|mark| SnapshotName::new(log.number, mark.id));
-        let has_marked = marked.is_none_or(|marked| names.contains(&marked));
-        if has_marked && state.data_loss() < Some(DataLoss::SyncedData) {
-            names.retain(|name| Some(*name) > marked);
-            names.truncate(names.len().saturating_sub(kept));
-            surplus.append(&mut names);
+        let lacks_marked = marked.is_some_and(|marked| !names.contains(&marked));
+        if lacks_marked || state.data_loss() >= Some(DataLoss::SyncedData) {
+            continue;
+        }
+        names.retain(|name| Some(*name) > marked);
+        for &name in &names[..names.len().saturating_sub(kept)] {
+            // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
+            match wal.snapshots.remove(name) {
+                Ok(()) => removed.push(format!("{}/{}", Dir::Snapshots.name(), name.file_name())),
+                Err(e) => report(&*wal.fs, "delete snapshots", &e),
+            }
         }
     }
-    surplus
+    removed
 }

@@ -20,14 +20,18 @@ use crate::{batch::groups::GroupNumber, error::Result};
 
 /// Loads index rows of one segment.
 pub(crate) trait LoadRows: Send + Sync {
-    /// Loads the rows of the group `number`, which `info` describes.
+    /// Reads the rows that `info` describes. Returns `None` if the index file has been deleted or
+    /// corrupted since the open.
+    ///
+    /// # Errors
+    /// `Io`.
+    fn read_rows(&self, info: &RowsInfo) -> Result<Option<Vec<IndexRow>>>;
+
+    /// Returns the rows of the group `number` from a scan of the segment.
     ///
     /// # Errors
     /// `Io`, `Corrupt`.
-    fn load(&self, number: GroupNumber, info: &RowsInfo) -> Result<Vec<IndexRow>>;
-
-    /// Like [`Self::load`], but returns `None` instead of scanning the segment.
-    fn load_indexed(&self, info: &RowsInfo) -> Option<Vec<IndexRow>>;
+    fn scan_rows(&self, number: GroupNumber) -> Result<Vec<IndexRow>>;
 }
 
 /// Index rows that are either in memory or can be loaded on demand.
@@ -62,7 +66,12 @@ impl LazyRows {
     /// `Io`, `Corrupt`.
     pub(crate) fn rows(&self) -> Result<&[IndexRow]> {
         if let (None, Some(loader)) = (self.rows.get(), &self.load) {
-            let rows = loader.load(self.number, &self.info)?;
+            let rows = match loader.read_rows(&self.info) {
+                Ok(Some(rows)) => rows,
+                Ok(None) => loader.scan_rows(self.number)?,
+                // The index file may be intact, so damage that stops the scan is no loss.
+                Err(e) => loader.scan_rows(self.number).map_err(|_| e)?,
+            };
             self.rows.get_or_init(|| rows.into());
         }
         Ok(self.rows.get().expect("rows without a loader are set from the start"))
@@ -71,7 +80,8 @@ impl LazyRows {
     /// Returns the rows if they are in memory or can be read from the index file.
     pub(crate) fn indexed_rows(&self) -> Option<&[IndexRow]> {
         if self.rows.get().is_none() {
-            let rows = self.load.as_ref()?.load_indexed(&self.info)?;
+            // The rows are optional here. A read uses `rows`, which reports the error.
+            let rows = self.load.as_ref()?.read_rows(&self.info).ok()??;
             self.rows.get_or_init(|| rows.into());
         }
         self.rows.get().map(|rows| &**rows)
@@ -80,10 +90,6 @@ impl LazyRows {
 
 impl fmt::Debug for LazyRows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let count = self.rows.get().map(|rows| rows.len());
-        f.debug_struct("LazyRows")
-            .field("info", &self.info)
-            .field("rows", &count)
-            .finish_non_exhaustive()
+        f.debug_struct("LazyRows").field("info", &self.info).finish_non_exhaustive()
     }
 }

@@ -199,11 +199,11 @@ type SealedSegment = (Arc<Segment>, SegmentIndex);
 struct ClosureLoader<F>(F);
 
 impl<F: Fn() -> Result<Vec<IndexRow>> + Send + Sync> LoadRows for ClosureLoader<F> {
-    fn load_indexed(&self, _: &RowsInfo) -> Option<Vec<IndexRow>> {
-        None
+    fn read_rows(&self, _: &RowsInfo) -> Result<Option<Vec<IndexRow>>> {
+        Ok(None)
     }
 
-    fn load(&self, _: u32, _: &RowsInfo) -> Result<Vec<IndexRow>> {
+    fn scan_rows(&self, _: u32) -> Result<Vec<IndexRow>> {
         self.0()
     }
 }
