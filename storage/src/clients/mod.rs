@@ -28,8 +28,9 @@ pub fn is_companion<V: AsRef<[u8]>>(slot: impl Fn(u64) -> Option<V>) -> bool {
 /// Whether a log is that of a node of hardlog-raft. `ordered` returns the plaintext of the slot with
 /// a key, if it has that class.
 pub(crate) fn is_raft_node<V: AsRef<[u8]>>(ordered: impl Fn(u64) -> Option<V>) -> bool {
-    ordered(NODE_SLOT).is_some_and(|value| is_identity(value.as_ref()))
-        && ordered(FIRST_MEMBERS_SLOT).is_some()
+    let is_identity =
+        |value: V| matches!(value.as_ref(), [1, ids @ ..] if ids.len() == 2 * size_of::<u64>());
+    ordered(NODE_SLOT).is_some_and(is_identity) && ordered(FIRST_MEMBERS_SLOT).is_some()
 }
 
 /// Whether a log is that of the raft-rs adapter. `class_of` returns the class of a slot.
@@ -42,9 +43,4 @@ pub(crate) fn is_raft_rs(hard_state: HardState, class_of: impl Fn(u64) -> Option
 /// stale.
 pub(crate) const fn records_stale_slots(key: u64) -> bool {
     key == REPAIRED_SLOT
-}
-
-/// Whether `value` has the form of the identity in [`NODE_SLOT`].
-fn is_identity(value: &[u8]) -> bool {
-    matches!(value, [1, ids @ ..] if ids.len() == 2 * size_of::<u64>())
 }

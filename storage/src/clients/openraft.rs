@@ -65,9 +65,7 @@ impl OpenraftSlots {
 
     /// Removes the checksum from `faulty` if a peer's copy need not have it.
     pub(crate) fn for_peers(slots: Option<Self>, faulty: FaultyEntry) -> FaultyEntry {
-        if slots.is_some_and(|slots| slots.id_decides(faulty.id)) {
-            return FaultyEntry::new(faulty.id, None);
-        }
-        faulty
+        let id_decides = slots.is_some_and(|slots| slots.id_decides(faulty.id));
+        if id_decides { FaultyEntry::new(faulty.id, None) } else { faulty }
     }
 }

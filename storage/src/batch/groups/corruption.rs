@@ -44,22 +44,15 @@ impl GroupCorruption {
     /// reason code in its upper half and the offset in its lower half. Both are zero for a healthy
     /// group, and for a missing snapshot, which every open checks again.
     pub(super) fn encode(corruption: Option<Self>) -> [u64; 2] {
-        let code = |corruption: &Self| {
-            let reason = match corruption.reason {
-                Reason::HeaderCopiesDiffer | Reason::ForeignLog | Reason::MixedModes => {
-                    Reason::Header
-                }
-                Reason::Envelope => Reason::Payload,
-                reason => reason,
-            };
-            REASONS.iter().position(|known| *known == reason)
+        let Some(Self { segment, offset, reason }) = corruption else { return [0; 2] };
+        let reason = match reason {
+            Reason::HeaderCopiesDiffer | Reason::ForeignLog | Reason::MixedModes => Reason::Header,
+            Reason::Envelope => Reason::Payload,
+            reason => reason,
         };
-        match corruption.and_then(|corruption| Some((corruption, code(&corruption)? as u64 + 1))) {
-            Some((corruption, code)) => {
-                [corruption.segment, corruption.offset.min(u32::MAX.into()) | code << 32]
-            }
-            None => [0; 2],
-        }
+        let Some(at) = REASONS.iter().position(|known| *known == reason) else { return [0; 2] };
+        let code = at as u64 + 1;
+        [segment, offset.min(u32::MAX.into()) | code << 32]
     }
 
     pub(super) fn decode([segment, cause]: [u64; 2]) -> Option<Self> {

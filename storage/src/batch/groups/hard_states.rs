@@ -96,8 +96,7 @@ impl LatestHardStates {
         let is_new = !self.others.contains_key(&number);
         // A new log has term 0 and no vote, so saving those values does not count as a change.
         let hard_state = GroupHardState::of(&LogState::default());
-        let live = || LiveGroup { created, hard_state };
-        self.others.entry(number).or_insert_with(live);
+        self.others.entry(number).or_insert(LiveGroup { created, hard_state });
         is_new
     }
 
@@ -144,21 +143,14 @@ impl GroupChanges {
             group.changes.retain(|change| is_hard_state(change));
             group.created.is_some() || group.is_destroyed || !group.changes.is_empty()
         };
-        let has_changes = match &mut self {
-            Self::Writes(groups) => {
-                groups.retain_mut(keep);
-                !groups.is_empty()
+        match &mut self {
+            Self::Writes(groups) => groups.retain_mut(keep),
+            Self::Marker(summary) if !bodies_valid => {
+                summary.hard_states.iter_mut().for_each(|(_, hard_state)| hard_state.slots.clear());
             }
-            Self::Rewritten(_) => false,
-            Self::Marker(summary) => {
-                if !bodies_valid {
-                    for (_, hard_state) in &mut summary.hard_states {
-                        hard_state.slots.clear();
-                    }
-                }
-                true
-            }
-        };
+            Self::Marker(_) | Self::Rewritten(_) => {}
+        }
+        let has_changes = matches!(self, Self::Marker(_)) || !self.per_group().is_empty();
         has_changes.then_some(self)
     }
 }
