@@ -10,10 +10,7 @@ use crate::{
         finding::{Code, Finding},
         site::Site,
     },
-    batch::groups::{
-        attribution::{GapAttribution, GapImpact},
-        corruption::CorruptGroups,
-    },
+    batch::groups::{attribution::GapAttribution, corruption::CorruptGroups},
     envelope::Codec,
     error::{Evidence, Reason, Result},
     fs::Fs,
@@ -38,12 +35,6 @@ impl SegmentScan {
             let (Scope::Batches(writers) | Scope::Invalid(writers)) = scope else { continue };
             let in_state = *reason == Reason::State;
             let is_unattributed = unattributed.is_some_and(|gap| gap.from <= site.offset);
-            let wrote = |(number, impact)| match impact {
-                GapImpact::Affected(gap) | GapImpact::Unknown(gap) => {
-                    (gap.from == site.offset).then_some(number)
-                }
-                GapImpact::Unaffected => None,
-            };
             *writers = if !header.format.records_writers() {
                 Writers::of([0])
             } else if is_unattributed && (in_state || with_successor.is_none()) {
@@ -51,7 +42,7 @@ impl SegmentScan {
                 Writers::UNKNOWN
             } else {
                 let group0 = (in_state && lacks_group0).then_some(0);
-                Writers::of(attribution.impacts().filter_map(wrote).chain(group0))
+                Writers::of(attribution.writers_in(site.offset).chain(group0))
             };
         }
     }

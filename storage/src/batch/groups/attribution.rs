@@ -95,7 +95,7 @@ impl GapAttribution {
     pub(crate) fn end_state(&mut self) {
         if self.gap_in_state().is_none() {
             let rows = std::mem::take(&mut self.rows);
-            self.retain_groups(|number| rows.contains(&number));
+            self.retain_groups(&rows);
             self.attribute_all();
         }
     }
@@ -170,21 +170,13 @@ impl GapAttribution {
         for &number in destroyed.iter() {
             self.forget(number);
         }
-        match since {
-            None => {
-                let all: BTreeSet<GroupNumber> =
-                    created.iter().map(|(number, _)| *number).collect();
-                self.retain_groups(|number| all.contains(&number));
-                self.attribute_all();
-            }
-            Some(since) => {
-                // This marker covers only the batches since the previous marker.
-                let is_covered =
-                    |gap: &LostRange| gap.prev_seq.is_some_and(|before| *since <= before);
-                if self.gaps[self.attributed..].iter().all(is_covered) {
-                    self.attribute_all();
-                }
-            }
+        if since.is_none() {
+            self.retain_groups(&created.iter().map(|(number, _)| *number).collect());
+        }
+        // Unless it is a full marker, it covers only the batches since the previous one.
+        let is_covered = |gap: &LostRange| since.is_none_or(|since| gap.prev_seq >= Some(since));
+        if self.gaps[self.attributed..].iter().all(is_covered) {
+            self.attribute_all();
         }
     }
 
@@ -201,11 +193,10 @@ impl GapAttribution {
         self.unaffected.clear();
     }
 
-    /// Forgets all groups except group 0 and those that the predicate accepts.
-    fn retain_groups(&mut self, is_live: impl Fn(GroupNumber) -> bool) {
-        let is_live = |number: GroupNumber| number == 0 || is_live(number);
-        self.last_write.retain(|&number, _| is_live(number));
-        self.affected.retain(|&number, _| is_live(number));
+    /// Forgets all groups except group 0 and the `live` ones.
+    fn retain_groups(&mut self, live: &BTreeSet<GroupNumber>) {
+        self.last_write.retain(|number, _| *number == 0 || live.contains(number));
+        self.affected.retain(|number, _| *number == 0 || live.contains(number));
     }
 
     fn forget(&mut self, number: GroupNumber) {
@@ -233,9 +224,12 @@ impl GapAttribution {
         self.gaps.get(self.attributed).copied()
     }
 
-    /// Returns the impact on each live group.
-    pub(crate) fn impacts(&self) -> impl Iterator<Item = (GroupNumber, GapImpact)> {
-        self.last_write.keys().map(|&number| (number, self.impact_on(number)))
+    /// Returns the live groups whose first known or possible loss is in the gap at `offset`.
+    pub(crate) fn writers_in(&self, offset: u64) -> impl Iterator<Item = GroupNumber> {
+        self.last_write.keys().copied().filter(move |&number| match self.impact_on(number) {
+            GapImpact::Affected(gap) | GapImpact::Unknown(gap) => gap.from == offset,
+            GapImpact::Unaffected => false,
+        })
     }
 
     /// Returns the impact on one group.
