@@ -146,10 +146,8 @@ impl Ledger {
 
     /// Returns the status of the entry at `index`. A suspect entry counts as missing.
     fn certain_status(&self, index: Index) -> EntryStatus {
-        if self.may_be_replaced(index) {
-            return EntryStatus::Missing;
-        }
-        self.range_at(index).map_or(EntryStatus::Missing, |range| range.status)
+        let range = self.range_at(index).filter(|_| !self.may_be_replaced(index));
+        range.map_or(EntryStatus::Missing, |range| range.status)
     }
 
     /// Returns the id of the entry at `index`, unless a lost batch may have replaced that entry.
@@ -187,12 +185,7 @@ impl Ledger {
     }
 
     /// Applies the changes of one batch. Returns false if they are inconsistent with the ledger.
-    pub(crate) fn replay<'a>(
-        &mut self,
-        changes: impl IntoIterator<Item = &'a Change>,
-        segment: SegmentId,
-        offset: u64,
-    ) -> bool {
+    pub(crate) fn replay(&mut self, changes: &[Change], segment: SegmentId, offset: u64) -> bool {
         let mut is_consistent = true;
         for change in changes {
             let mut before = None;
@@ -295,18 +288,12 @@ impl Ledger {
         }
         self.is_end_lost = false;
         self.confirm_leader(run.first);
-        let term = run.first.term;
-        let tag = run.first.tag;
-        let last = run.last().index;
         let may_extend = !std::mem::take(&mut self.start_new_range);
         match self.ranges.last_mut() {
             Some(range) if may_extend && range.continues_with(run.first, location.segment) => {
-                range.extend(last, PayloadSize::of(run));
+                range.extend(run.last().index, PayloadSize::new(run.bytes, run.count));
             }
-            _ => {
-                let status = EntryStatus::Intact { term, tag, location };
-                self.ranges.push(EntryRange::stored(from, last, status, PayloadSize::of(run)));
-            }
+            _ => self.ranges.push(EntryRange::stored(run, location)),
         }
         self.state.apply(&Change::Entries(*run), None);
         is_consistent
@@ -318,9 +305,7 @@ impl Ledger {
         if next < self.state.next {
             self.truncate(next);
         } else if next > self.state.next {
-            let first = self.state.next;
-            let last = next - 1;
-            self.ranges.push(EntryRange::missing(first, last, self.last_gap));
+            self.ranges.push(EntryRange::missing(self.state.next, next - 1, self.last_gap));
             self.state.next = next;
             self.state.last = None;
         }
@@ -393,14 +378,13 @@ impl Ledger {
         let LogState { first, next, .. } = self.state;
         debug_assert!(first <= new.first && new.last < next, "{new:?} is not in {first}..{next}");
         let from = self.ranges.partition_point(|range| range.last < new.first);
-        let to = self.ranges.partition_point(|range| range.first <= new.last);
-        let before = self.ranges.get(from).filter(|range| range.first < new.first);
-        let before = before.map(|range| EntryRange { last: new.first - 1, ..*range });
-        let after = to.checked_sub(1).and_then(|last| self.ranges.get(last));
-        let after = after.filter(|range| range.last > new.last);
-        let after = after.map(|range| EntryRange { first: new.last + 1, ..*range });
-        let parts = before.into_iter().chain([new]).chain(after);
-        self.ranges.splice(from..to.max(from), parts.collect::<Vec<_>>());
+        let to = self.ranges.partition_point(|range| range.first <= new.last).max(from);
+        let old = &self.ranges[from..to];
+        let before = old.first().filter(|range| range.first < new.first);
+        let before = before.map(|range| range.part(range.first, new.first - 1));
+        let after = old.last().filter(|range| range.last > new.last);
+        let after = after.map(|range| range.part(new.last + 1, range.last));
+        self.ranges.splice(from..to, before.into_iter().chain([new]).chain(after));
     }
 
     /// Records that batches were lost at this point, which makes all uncommitted entries suspect.
@@ -437,15 +421,6 @@ impl Ledger {
         self.start_new_range = true;
     }
 
-    /// Records later evidence that `id` was the last entry of the log.
-    fn confirm(&mut self, id: EntryId) {
-        // Without terms, an entry that replaced this one has the same id.
-        if id.term > 0 {
-            self.confirm_through(id);
-            self.confirm_leader(id);
-        }
-    }
-
     /// Confirms the entries up to `id`, which no lost batch has replaced, if the log has that entry.
     pub(crate) fn confirm_through(&mut self, id: EntryId) {
         if self.id(id.index) == Some(id) {
@@ -469,15 +444,9 @@ impl Ledger {
         for at in 0..self.suspects.len() {
             let SuspectRange { low, high, .. } = self.suspects[at];
             debug_assert!(low < high, "the suspect range {low}..{high} is empty");
-            let newest = self.ranges.iter().rev().find_map(|range| {
-                let last = range.last.min(high - 1);
-                let inside = range.first < high && last >= low;
-                let same = range.status.id(last).is_some_and(|id| self.have_same_leader(id, later));
-                (inside && same).then_some(last)
-            });
-            if let Some(last) = newest {
-                self.suspects[at].low = last + 1;
-            }
+            let ids = self.parts(low..high).filter_map(|range| range.status.id(range.last));
+            let newest = ids.filter(|id| self.have_same_leader(*id, later)).last();
+            self.suspects[at].low = newest.map_or(low, |id| id.index + 1);
         }
         self.prune_suspects();
     }
@@ -491,13 +460,11 @@ impl Ledger {
         self.confirm_covered(recorded.mark.map(|mark| mark.id));
         let starts_outside_range =
             recorded.first < self.state.first || recorded.first >= self.state.next;
-        if std::mem::take(&mut self.start_unknown) || starts_outside_range {
+        if self.start_unknown || starts_outside_range {
             self.last_before_chain = recorded.last;
             is_consistent = self.is_end_lost || self.ranges.is_empty();
-            self.ranges.clear();
+            self.start_at(recorded.first);
             self.suspects.clear();
-            self.state.first = recorded.first;
-            self.state.next = recorded.first;
             self.is_end_lost |= is_consistent;
         }
         self.trim(recorded.first);
@@ -506,7 +473,11 @@ impl Ledger {
             self.move_end_to(recorded.next);
         }
         if let Some(last) = recorded.last {
-            self.confirm(last);
+            // Without terms, an entry that replaced this one has the same id.
+            if last.term > 0 {
+                self.confirm_through(last);
+            }
+            self.confirm_leader(last);
             self.drop_replaced(last);
         }
         self.confirm_term(recorded.hard_state.term);

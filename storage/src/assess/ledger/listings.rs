@@ -4,12 +4,10 @@
 
 use std::ops::Range;
 
-use super::{
-    EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize, range::UNKNOWN_ID,
-};
+use super::{EntryLocation, EntryRange, Ledger, Origin, PayloadSize, range::UNKNOWN_ID};
 use crate::{
     assess::site::Site,
-    batch::lone::LoneEntry,
+    batch::{change::AppendedRun, lone::LoneEntry},
     entry::{EntryId, Index},
     group::index::file::GroupListing,
     layout::SegmentId,
@@ -34,13 +32,8 @@ impl Ledger {
         for run in &index.rewritten {
             let location =
                 EntryLocation { segment, offset: run.offset.into(), origin: Origin::Rewrite };
-            let count = run.next.saturating_sub(run.first.index);
-            self.put_listed(
-                run.first,
-                run.next,
-                location,
-                PayloadSize::new(run.bytes.into(), count),
-            );
+            let size = PayloadSize::new(run.bytes.into(), run.next.saturating_sub(run.first.index));
+            self.put_listed(run.first, run.next, location, size);
         }
         for &(index, offset) in &index.refills {
             // The refill may be the first trace of an entry whose batch is lost.
@@ -114,7 +107,7 @@ impl Ledger {
             return;
         }
         self.widen_to(first.index..next);
-        let status = EntryStatus::Intact { term: first.term, tag: first.tag, location };
-        self.put(EntryRange::stored(first.index, next - 1, status, size));
+        let run = AppendedRun::new(first, next - first.index, 0);
+        self.put(EntryRange { size, ..EntryRange::stored(&run, location) });
     }
 }

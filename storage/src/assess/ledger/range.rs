@@ -81,10 +81,6 @@ pub(crate) struct PayloadSize {
 }
 
 impl PayloadSize {
-    pub(super) const fn of(run: &AppendedRun) -> Self {
-        Self::new(run.bytes, run.count)
-    }
-
     pub(super) const fn new(bytes: u64, count: u64) -> Self {
         Self { bytes, count, absorbed: 0 }
     }
@@ -103,15 +99,12 @@ pub(crate) struct EntryRange {
 }
 
 impl EntryRange {
-    /// Returns entries that were appended or rewritten to the location in `status`.
-    pub(super) fn stored(
-        first: Index,
-        last: Index,
-        status: EntryStatus,
-        size: PayloadSize,
-    ) -> Self {
-        let home = Site::of(status.location().map_or(0, |location| location.segment));
-        Self { first, last, status, home, size }
+    /// Returns the entries of `run`, which were appended or rewritten to `location`.
+    pub(super) fn stored(run: &AppendedRun, location: EntryLocation) -> Self {
+        let EntryId { index: first, term, tag } = run.first;
+        let status = EntryStatus::Intact { term, tag, location };
+        let size = PayloadSize::new(run.bytes, run.count);
+        Self { first, last: run.last().index, status, home: Site::of(location.segment), size }
     }
 
     pub(super) fn missing(first: Index, last: Index, home: Site) -> Self {
@@ -170,12 +163,9 @@ impl EntryRange {
     /// Adds the range `next` and forgets the ids of both, if that loses nothing else of a summary.
     pub(super) fn absorb(&mut self, next: &Self) -> bool {
         let EntryStatus::Intact { location, .. } = self.status else { return false };
-        let is_alike = |other: EntryLocation| other.segment == location.segment;
-        if !(next.is_intact()
-            && next.is_lone() == self.is_lone()
-            && next.home == self.home
-            && next.status.location().is_some_and(is_alike))
-        {
+        let EntryStatus::Intact { location: other, .. } = next.status else { return false };
+        let is_alike = other.segment == location.segment && next.is_lone() == self.is_lone();
+        if !is_alike || next.home != self.home {
             return false;
         }
         let absorbed = self.change_count().saturating_add(next.change_count() - 1);

@@ -1,6 +1,6 @@
 //! Applies the rewrites of reclamation to a ledger.
 
-use super::{EntryLocation, EntryRange, EntryStatus, Ledger, Origin, PayloadSize, SuspectRange};
+use super::{EntryLocation, EntryRange, Ledger, Origin, SuspectRange};
 use crate::{
     batch::{change::AppendedRun, state::LogState},
     layout::SegmentId,
@@ -15,11 +15,8 @@ impl Ledger {
         let to = run.last().index.min(next.saturating_sub(1));
         if from <= to && first < next {
             self.start_new_range = true;
-            let term = run.first.term;
-            let tag = run.first.tag;
             let location = EntryLocation { segment, offset, origin: Origin::Rewrite };
-            let status = EntryStatus::Intact { term, tag, location };
-            self.put(EntryRange::stored(from, to, status, PayloadSize::of(run)));
+            self.put(EntryRange::stored(run, location).part(from, to));
         }
         self.assert_bounds();
     }

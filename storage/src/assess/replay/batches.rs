@@ -1,6 +1,6 @@
 //! Applies the records of one segment to the logs of their groups. Does no I/O.
 
-use std::ops::Range;
+use std::{ops::Range, slice};
 
 use super::SegmentReplay;
 use crate::{
@@ -223,7 +223,7 @@ impl SegmentReplay<'_> {
         let is_bad = |it: &Change| matches!(it, Change::Meta(key, _) if bad_slots.contains(&(*number, *key)));
         for change in changes.iter().filter(|it| !is_bad(it)) {
             conflicts.extend(log.conflict_with(change).map(|conflict| (change, conflict)));
-            is_consistent &= log.ledger.replay([change], segment, batch.offset);
+            is_consistent &= log.ledger.replay(slice::from_ref(change), segment, batch.offset);
         }
         log.commit_seen = log.commit_seen.max(log.ledger.state.hard_state.commit);
         if is_summary {
