@@ -10,6 +10,8 @@ mod losses;
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
+use bytes::Bytes;
+
 use self::bad_slots::BadSlots;
 pub(crate) use self::losses::losses_in;
 use super::{
@@ -18,12 +20,12 @@ use super::{
     defect::{Defect, Scope},
     finding::{Code, Finding},
     ledger::Origin,
-    stored_entry::{InvalidEntry, invalid_entries},
+    stored_entry::{PayloadRef, StoredEntry},
 };
 use crate::{
     batch::{
-        BadPayload, OneOrMany, SlotId,
-        change::{AppendedRun, Change},
+        BadPayload, OneOrMany, Payloads, Section, SlotId,
+        change::Change,
         groups::{
             GroupNumber,
             attribution::GapAttribution,
@@ -35,7 +37,7 @@ use crate::{
         state::LogState,
     },
     entry::EntryId,
-    envelope::{Codec, PlainChecksum},
+    envelope::{Codec, Mode, PlainChecksum},
     error::{Reason, Result},
     fs::Fs,
     segment::{
@@ -205,11 +207,16 @@ impl Reader<'_, '_> {
             event => event,
         };
         event.report_to(header.id, &mut self.scan.attribution);
-        let invalid = invalid_entries(self.codec, header, &event);
         match event {
             WalkEvent::State(_, state) => self.on_state(state.rows),
-            WalkEvent::Batch(at, _, changes) => self.on_batch(at, changes),
-            WalkEvent::BadBody(bad) => self.on_bad_body(bad),
+            WalkEvent::Batch(at, bytes, changes) => {
+                self.on_batch(at, changes);
+                self.check_entries(at, bytes);
+            }
+            WalkEvent::BadBody(bad @ BadBody { at, bytes, .. }) => {
+                self.on_bad_body(bad);
+                self.check_entries(at, bytes);
+            }
             WalkEvent::Gap(gap) => self.on_gap(gap),
             WalkEvent::MarkersMissing { from, to, evidence } => {
                 self.report(self.defect(Finding::markers_missing(path, from, to, evidence)));
@@ -219,10 +226,49 @@ impl Reader<'_, '_> {
                 self.report(self.defect(Finding::nonzero_padding(path, from, to)));
             }
         }
-        for InvalidEntry { number, id, batch, origin } in invalid {
-            self.report_payload(number, id, Finding::invalid_envelope(path, &batch, id));
-            let offset = batch.offset;
-            self.emit(Record::Faulty(FaultyPayload { number, id, offset, origin, checksum: None }));
+    }
+
+    /// Decodes all entries of a batch, and reports those whose stored bytes match their CRC, but
+    /// cannot be decrypted or decompressed.
+    fn check_entries(&mut self, at: &FoundBatch, bytes: &[u8]) {
+        let SegmentFile { header, path, .. } = self.file;
+        let has_envelopes = self.codec.mode() != Mode::Plain;
+        // The walk has already checked the payloads of a batch with a damaged block.
+        let has_unchecked_blocks = at.bodies.is_ok() && Payloads::of(bytes).has_blocks();
+        if !has_envelopes && !has_unchecked_blocks {
+            return;
+        }
+        let copy = Bytes::copy_from_slice(bytes);
+        let mut payloads = Payloads::of(&copy);
+        let mut decoder = self.codec.decoder();
+        let offset = at.offset;
+        // The walk reports a malformed batch as a gap instead.
+        for section in header.format.sections(&at.header, bytes).map_while(Result::ok) {
+            let number = section.number;
+            let log_id = header.log_id.of_group(number);
+            let origin = match section.body {
+                Section::Rewrite(_) => Origin::Rewrite,
+                Section::Refill { .. } => Origin::Refill,
+                _ => Origin::Append,
+            };
+            let mut check = |entry| {
+                let entry = StoredEntry::read(at, &mut payloads, entry);
+                let StoredEntry { id, payload, checksum, is_intact, .. } = entry;
+                let mut decode =
+                    || decoder.entry(log_id, id, &copy.slice_ref(payload), Some(checksum));
+                let is_invalid =
+                    if has_unchecked_blocks { !is_intact } else { is_intact && decode().is_err() };
+                if is_invalid {
+                    self.report_payload(number, id, Finding::invalid_envelope(path, at, id));
+                    let faulty = FaultyPayload { number, id, offset, origin, checksum: None };
+                    self.emit(Record::Faulty(faulty));
+                }
+            };
+            if let Section::Entries(run) | Section::Rewrite(run) = &section.body {
+                (0..run.count).for_each(|i| check(PayloadRef::in_run(run, i)));
+            } else if let Some(refill) = PayloadRef::in_refill(&section.body) {
+                check(refill);
+            }
         }
     }
 
@@ -249,15 +295,17 @@ impl Reader<'_, '_> {
     fn join(&mut self, next: &Batch) -> bool {
         let header = &self.file.header;
         let Some(pending) = &mut self.pending else { return false };
-        let Some((number, link, run)) = next.plain_append() else { return false };
         let GroupChanges::Writes(groups) = &mut pending.changes else { return false };
         let [group] = &mut groups[..] else { return false };
         let [Change::Entries(joined)] = &mut group.changes[..] else { return false };
+        let [added] = next.changes.per_group() else { return false };
+        let [Change::Entries(run)] = added.changes[..] else { return false };
         let last = joined.last();
-        let continues = (group.number, group.is_destroyed) == (number, false)
-            && !pending.is_marker
+        let continues = group.number == added.number
+            && !(group.is_destroyed || added.is_destroyed || added.created.is_some())
+            && !(pending.is_marker || next.is_marker)
             && pending.offset >= header.initial_synced_len
-            && link == u32::from(header.format.records_writers())
+            && added.link == u32::from(header.format.records_writers())
             && last.index.checked_add(1).map(|index| EntryId { index, ..last }) == Some(run.first);
         if continues {
             joined.count += run.count;
@@ -386,11 +434,8 @@ impl Reader<'_, '_> {
 
     fn report_payload(&mut self, number: GroupNumber, id: EntryId, finding: Finding) {
         let defect = self.defect(finding.entry(id).for_group(number));
-        self.report(Defect {
-            reason: Reason::Payload,
-            scope: Scope::Payload(number, id),
-            ..defect
-        });
+        let scope = Scope::Payload(number, id);
+        self.report(Defect { reason: Reason::Payload, scope, ..defect });
     }
 
     fn report(&mut self, mut defect: Defect) {
@@ -456,17 +501,6 @@ impl Batch {
                 size_of_val(&**it) + size_of_val(&it.writers[..]) + size_of_val(&it.hard_states[..])
             }
         }
-    }
-
-    /// Returns the group, the link and the entries, if the batch only appends one run of entries.
-    fn plain_append(&self) -> Option<(GroupNumber, u32, AppendedRun)> {
-        let [GroupChange { number, link, created: None, changes, is_destroyed: false }] =
-            self.changes.per_group()
-        else {
-            return None;
-        };
-        let [Change::Entries(run)] = &changes[..] else { return None };
-        (!self.is_marker).then_some((*number, *link, *run))
     }
 }
 

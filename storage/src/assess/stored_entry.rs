@@ -4,14 +4,11 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-
-use super::ledger::Origin;
 use crate::{
-    batch::{DecodeError, EntryRun, Payloads, Section, groups::GroupNumber},
+    batch::{DecodeError, EntryRun, Payloads, Section},
     entry::{EntryId, Index},
-    envelope::{Codec, Mode, PlainChecksum},
-    segment::{header::SegmentHeader, scan::FoundBatch, walk::WalkEvent},
+    envelope::PlainChecksum,
+    segment::scan::FoundBatch,
 };
 
 /// The stored payload of an entry, with its checksums.
@@ -30,101 +27,40 @@ pub(crate) struct StoredEntry<'a> {
     pub(crate) is_intact: bool,
 }
 
+/// What the header of a batch records about the payload of an entry.
+pub(crate) struct PayloadRef {
+    id: EntryId,
+    /// The position of the payload in its batch.
+    pub(super) body: Range<usize>,
+    /// The CRC of the stored bytes.
+    pub(super) crc: u32,
+    pub(super) checksum: PlainChecksum,
+}
+
 impl<'a> StoredEntry<'a> {
-    /// Returns the entry at position `i` of `run`, a section of `batch`.
-    pub(crate) fn in_run(
-        batch: &FoundBatch,
-        payloads: &'a mut Payloads<'_>,
-        run: &EntryRun<'_>,
-        i: u32,
-    ) -> Self {
-        let (body, crc) = run.payload(i);
-        let id = run.id(run.first.index + Index::from(i));
+    /// Takes `entry` from the `payloads` of the batch `at`, and checks it.
+    pub(crate) fn read(at: &FoundBatch, payloads: &'a mut Payloads<'_>, entry: PayloadRef) -> Self {
+        let PayloadRef { id, body, crc, checksum } = entry;
         let len = body.len();
-        let (payload, is_intact) = checked_payload(batch, payloads, body, crc);
-        Self { id, payload, len, crc, checksum: run.checksum(i), is_intact }
+        let is_verified = at.bodies.is_ok() && !payloads.has_blocks();
+        let is_usable = at.bodies != Err(DecodeError::AllBodies);
+        let matches = |it: &[u8]| (is_usable || it.is_empty()) && crc32fast::hash(it) == crc;
+        let payload = payloads.get(body);
+        let is_intact = payload.is_some_and(|payload| is_verified || matches(payload));
+        Self { id, payload: payload.unwrap_or_default(), len, crc, checksum, is_intact }
+    }
+}
+
+impl PayloadRef {
+    /// Returns the entry at position `i` of `run`.
+    pub(crate) fn in_run(run: &EntryRun<'_>, i: u32) -> Self {
+        let (body, crc) = run.payload(i);
+        Self { id: run.id(run.first.index + Index::from(i)), body, crc, checksum: run.checksum(i) }
     }
 
     /// Returns the entry in `section` if that is a refill.
-    pub(crate) fn in_refill(
-        batch: &FoundBatch,
-        payloads: &'a mut Payloads<'_>,
-        section: Section<'_>,
-    ) -> Option<Self> {
-        let Section::Refill { id, crc, body, checksum, .. } = section else { return None };
-        let len = body.len();
-        let (payload, is_intact) = checked_payload(batch, payloads, body, crc);
-        Some(Self { id, payload, len, crc, checksum, is_intact })
+    pub(crate) fn in_refill(section: &Section<'_>) -> Option<Self> {
+        let Section::Refill { id, crc, ref body, checksum, .. } = *section else { return None };
+        Some(Self { id, body: body.clone(), crc, checksum })
     }
-}
-
-/// Returns a payload of `batch`, and whether it is intact.
-fn checked_payload<'a>(
-    batch: &FoundBatch,
-    payloads: &'a mut Payloads<'_>,
-    body: Range<usize>,
-    crc: u32,
-) -> (&'a [u8], bool) {
-    let is_verified = batch.bodies.is_ok() && !payloads.has_blocks();
-    let Some(payload) = payloads.get(body) else { return (&[], false) };
-    let is_usable = batch.bodies != Err(DecodeError::AllBodies) || payload.is_empty();
-    (payload, is_verified || is_usable && crc32fast::hash(payload) == crc)
-}
-
-/// An entry whose stored bytes match their CRC, but cannot be decrypted or decompressed.
-pub(super) struct InvalidEntry {
-    pub(super) number: GroupNumber,
-    pub(super) id: EntryId,
-    pub(super) batch: FoundBatch,
-    pub(super) origin: Origin,
-}
-
-/// Decodes all entries in the batch that `event` reports, and returns the invalid ones.
-pub(super) fn invalid_entries(
-    codec: &Codec,
-    header: &SegmentHeader,
-    event: &WalkEvent<'_>,
-) -> Vec<InvalidEntry> {
-    let (at, bytes) = match event {
-        WalkEvent::Batch(at, bytes, _) => (*at, *bytes),
-        WalkEvent::BadBody(bad) => (bad.at, bad.bytes),
-        _ => return Vec::new(),
-    };
-    let has_envelopes = codec.mode() != Mode::Plain;
-    // The walk has already checked the payloads of a batch with a damaged block.
-    let has_unchecked_blocks = at.bodies.is_ok() && Payloads::of(bytes).has_blocks();
-    if !has_envelopes && !has_unchecked_blocks {
-        return Vec::new();
-    }
-    let copy = Bytes::copy_from_slice(bytes);
-    let mut payloads = Payloads::of(&copy);
-    let mut decoder = codec.decoder();
-    let mut invalid = Vec::new();
-    // The walk reports a malformed batch as a gap instead.
-    for section in header.format.sections(&at.header, bytes).map_while(Result::ok) {
-        let number = section.number;
-        let log_id = header.log_id.of_group(section.number);
-        let origin = match section.body {
-            Section::Rewrite(_) => Origin::Rewrite,
-            Section::Refill { .. } => Origin::Refill,
-            _ => Origin::Append,
-        };
-        let mut check = |entry: StoredEntry<'_>| {
-            let StoredEntry { id, payload, checksum, is_intact, .. } = entry;
-            let mut decode = || decoder.entry(log_id, id, &copy.slice_ref(payload), Some(checksum));
-            let is_invalid =
-                if has_unchecked_blocks { !is_intact } else { is_intact && decode().is_err() };
-            if is_invalid {
-                invalid.push(InvalidEntry { number, id, batch: *at, origin });
-            }
-        };
-        if let Section::Entries(run) | Section::Rewrite(run) = &section.body {
-            for i in 0..run.count {
-                check(StoredEntry::in_run(at, &mut payloads, run, i));
-            }
-        } else if let Some(refill) = StoredEntry::in_refill(at, &mut payloads, section.body) {
-            check(refill);
-        }
-    }
-    invalid
 }

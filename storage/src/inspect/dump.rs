@@ -18,7 +18,7 @@ pub use self::{follow::follow, live::dump_live, liveness::Liveness};
 use crate::{
     assess::{
         finding::{Code, Finding, ReadFailure},
-        stored_entry::StoredEntry,
+        stored_entry::{PayloadRef, StoredEntry},
     },
     batch::{
         Class, EntryRun, Payloads, Section, SnapshotMark,
@@ -492,7 +492,7 @@ impl<'a> RowEmitter<'a> {
             }
             let in_batch = payloads.stored_range(run.payload(i).0);
             let stored_at = (offset + in_batch.start as u64, in_batch.len() as u64);
-            let stored = StoredEntry::in_run(at, payloads, run, i);
+            let stored = StoredEntry::read(at, payloads, PayloadRef::in_run(run, i));
             let StoredEntry { id, payload, is_intact: sound, .. } = stored;
             let row = EntryRow { id, segment, offset, stored_at, payload, sound, liveness };
             // A corrupt payload cannot be decoded, so it is shown as it is stored.

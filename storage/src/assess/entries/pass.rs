@@ -2,23 +2,21 @@
 //!
 //! INVARIANT: memory use is one batch, one read buffer and the wanted ranges of the ledgers.
 
-use std::{
-    collections::BTreeMap,
-    ops::{Range, RangeInclusive},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{LogSource, Wanted};
 use crate::{
-    assess::ledger::{EntryLocation, EntryRange, EntryStatus, Origin},
+    assess::{
+        ledger::{EntryLocation, EntryRange, EntryStatus, Origin},
+        stored_entry::PayloadRef,
+    },
     batch::{
         BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Payloads, Section,
         groups::GroupNumber, replaced::RunSearch, stored::StoredEntry,
     },
     entry::{Entry, EntryId, Index},
-    envelope::PlainChecksum,
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
     layout::SegmentId,
@@ -173,7 +171,7 @@ impl<E: From<Error>> SegmentPass<'_, E> {
     ) -> Result<(), E> {
         let origin = cursor.location.origin;
         while let Some(id) = cursor.range.status.id(cursor.range.first)
-            && let Some(Payload { body, crc, checksum }) = find_payload(sections, id, origin)
+            && let Some(PayloadRef { body, crc, checksum, .. }) = find_payload(sections, id, origin)
         {
             let payload = payloads.get(body).filter(|payload| crc32fast::hash(payload) == crc);
             let Some(payload) = payload.map(Bytes::copy_from_slice) else {
@@ -194,14 +192,6 @@ impl<E: From<Error>> SegmentPass<'_, E> {
     }
 }
 
-/// The position of a stored payload in its batch, and its checksums.
-struct Payload {
-    body: Range<usize>,
-    /// The CRC of the stored bytes.
-    crc: u32,
-    checksum: PlainChecksum,
-}
-
 /// Returns the entries whose payloads a section holds.
 fn indexes_in(section: &Section<'_>) -> Option<RangeInclusive<Index>> {
     let indexes = match section {
@@ -213,7 +203,7 @@ fn indexes_in(section: &Section<'_>) -> Option<RangeInclusive<Index>> {
 }
 
 /// Finds the payload of `wanted` among one group's sections of a batch.
-fn find_payload(sections: &[Section<'_>], wanted: EntryId, origin: Origin) -> Option<Payload> {
+fn find_payload(sections: &[Section<'_>], wanted: EntryId, origin: Origin) -> Option<PayloadRef> {
     let mut search = RunSearch::new(wanted.index);
     let mut last_refill = None;
     for section in sections {
@@ -221,8 +211,8 @@ fn find_payload(sections: &[Section<'_>], wanted: EntryId, origin: Origin) -> Op
             (Section::Entries(run), Origin::Append) | (Section::Rewrite(run), Origin::Rewrite) => {
                 search.push(run, || run);
             }
-            (Section::Refill { id, crc, body, checksum, .. }, Origin::Refill) if *id == wanted => {
-                last_refill = Some(Payload { body: body.clone(), crc: *crc, checksum: *checksum });
+            (Section::Refill { id, .. }, Origin::Refill) if *id == wanted => {
+                last_refill = PayloadRef::in_refill(section);
             }
             _ => {}
         }
@@ -230,7 +220,6 @@ fn find_payload(sections: &[Section<'_>], wanted: EntryId, origin: Origin) -> Op
     last_refill.or_else(|| {
         let (run, _) = search.finish().filter(|(run, _)| run.id(wanted.index) == wanted)?;
         let i = u32::try_from(wanted.index - run.first.index).ok()?;
-        let (body, crc) = run.payload(i);
-        Some(Payload { body, crc, checksum: run.checksum(i) })
+        Some(PayloadRef::in_run(run, i))
     })
 }

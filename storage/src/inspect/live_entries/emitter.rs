@@ -9,7 +9,7 @@ use crate::{
         finding::{Code, Finding},
         ledger::{EntryLocation, EntryRange, Origin},
         site::Site,
-        stored_entry::StoredEntry,
+        stored_entry::{PayloadRef, StoredEntry},
     },
     batch::{
         EntryRun, Payloads, Section, lone::LoneEntry, replaced::exclude_replaced,
@@ -209,10 +209,8 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
             let is_next =
                 |it: &_| matches!(it, Section::Refill { id, .. } if id.index == self.next);
             let last = sections.filter(is_next).last();
-            let Some(refill) = last.and_then(|it| StoredEntry::in_refill(&at, &mut payloads, it))
-            else {
-                return Ok(());
-            };
+            let Some(refill) = last.as_ref().and_then(PayloadRef::in_refill) else { return Ok(()) };
+            let refill = StoredEntry::read(&at, &mut payloads, refill);
             let live = LiveEntry::new(&refill, location.site(), at.header.seq);
             return self.emit(&refill, LiveEntry { refilled: true, ..live });
         }
@@ -238,7 +236,7 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
         // INVARIANT: a run holds at most 2^32 entries, and `index` is one of them.
         let i = u32::try_from(index - run.first.index).unwrap_or(u32::MAX);
         debug_assert!(i < run.count, "entry {index} is number {i} of {}", run.count);
-        let stored = StoredEntry::in_run(at, payloads, run, i);
+        let stored = StoredEntry::read(at, payloads, PayloadRef::in_run(run, i));
         self.emit(
             &stored,
             LiveEntry::new(&stored, Site { segment, offset: at.offset }, at.header.seq),
