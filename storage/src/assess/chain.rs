@@ -27,7 +27,7 @@ use crate::{
     batch::groups::{GroupNumber, SharedState},
     entry::{Index, LogId},
     envelope::Mode,
-    error::{Result, unless_lost},
+    error::{Reason, Result, unless_lost},
     fs::Fs,
     group::{index::load::read_sealed_end, retention::needs_older},
     layout::SegmentId,
@@ -66,17 +66,6 @@ pub(crate) struct OlderEntries {
     pub(crate) end: Index,
     /// The lowest index from which the segment truncates the log.
     pub(crate) lowest_truncation: Option<Index>,
-}
-
-/// The reason that a file with a valid header is not the segment that a [`Link`] names.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Mismatch {
-    /// It belongs to another log.
-    ForeignLog,
-    /// It has another salt, or is not older than its successor.
-    OtherSegment,
-    /// It has the id of this log, but another mode.
-    MixedModes,
 }
 
 /// The consequences of a lost segment.
@@ -120,13 +109,13 @@ impl<'a> ChainWalk<'a> {
     }
 
     /// Checks that `found` is the header of the segment that `link` names.
-    pub(crate) fn check(&self, link: &Link, found: &SegmentHeader) -> Result<(), Mismatch> {
+    pub(crate) fn check(&self, link: &Link, found: &SegmentHeader) -> Result<(), Reason> {
         if found.log_id != self.log_id {
-            Err(Mismatch::ForeignLog)
+            Err(Reason::ForeignLog)
         } else if found.mode() != self.mode {
-            Err(Mismatch::MixedModes)
+            Err(Reason::MixedModes)
         } else if found.salt != link.record.salt || found.id >= link.successor {
-            Err(Mismatch::OtherSegment)
+            Err(Reason::MissingSegment)
         } else {
             Ok(())
         }
@@ -184,15 +173,11 @@ impl<'a> ChainWalk<'a> {
         Ok(end.map(|end| Predecessor { last_seq: end.seq, ..sealed }))
     }
 
-    /// Returns the newest of `headers` that may precede the lost segment, whether or not its sealed
-    /// length is known. Returns `None` if the log needs no older segment.
-    pub(crate) fn newest_before<'h>(
-        &self,
-        link: &Link,
-        headers: impl Iterator<Item = &'h SegmentHeader>,
-    ) -> Option<SegmentId> {
-        let older = headers.filter(|it| it.id < link.lost_id() && it.log_id == self.log_id);
-        older.map(|header| header.id).max().filter(|_| self.needs_before(link.lost_id(), None))
+    /// Returns whether the log needs a segment before the lost one, and `found` may be one, whether
+    /// or not its sealed length is known.
+    pub(crate) fn may_precede(&self, link: &Link, found: &SegmentHeader) -> bool {
+        let lost = link.lost_id();
+        found.id < lost && found.log_id == self.log_id && self.needs_before(lost, None)
     }
 
     /// Returns the segments of other logs among the files that are not in `chain`, oldest first. If
@@ -230,10 +215,8 @@ impl Writers {
 
     /// Returns the groups that wrote after batch `seq` and before the successor in `link` began.
     pub(crate) fn after(fs: &dyn Fs, seq: u64, link: &Link) -> Result<Self> {
-        let later = |rows: BTreeMap<GroupNumber, u64>| {
-            rows.into_iter().filter(|(_, last)| *last > seq).map(|(number, _)| number).collect()
-        };
-        Ok(Self(last_write_seqs(fs, link.successor)?.map(later)))
+        let Some(rows) = last_write_seqs(fs, link.successor)? else { return Ok(Self::UNKNOWN) };
+        Ok(Self::of(rows.into_iter().filter(|(_, last)| *last > seq).map(|(number, _)| number)))
     }
 
     pub(crate) fn of(groups: impl IntoIterator<Item = GroupNumber>) -> Self {
@@ -306,9 +289,6 @@ pub(super) fn last_write_seqs(
         is_complete = state.is_last_batch();
         if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    if unless_lost(read)?.is_none() || !is_complete {
-        // The rows that were not read could belong to any group.
-        return Ok(None);
-    }
-    Ok(Some(rows))
+    // The rows that were not read could belong to any group.
+    Ok((unless_lost(read)?.is_some() && is_complete).then_some(rows))
 }

@@ -79,33 +79,27 @@ impl Defect {
 
     /// Returns the cause that State records for a group that this defect makes corrupt.
     pub(crate) const fn cause(&self) -> GroupCorruption {
-        GroupCorruption {
-            segment: self.site.segment,
-            offset: self.site.offset,
-            reason: self.reason,
-        }
+        let Site { segment, offset } = self.site;
+        GroupCorruption { segment, offset, reason: self.reason }
     }
 
     /// Returns the error with which this defect fails an open.
     pub(crate) fn error(&self) -> Error {
-        let mut error =
-            Error::corrupt(&self.finding.file, self.site.offset, self.reason, self.evidence);
-        if self.finding.subject == Subject::TruncatedEnd {
-            error = error.with_mismatch(&self.finding.detail);
+        let Self { site, ref finding, reason, evidence, .. } = *self;
+        let mut error = Error::corrupt(&finding.file, site.offset, reason, evidence);
+        let is_mismatch = match reason {
+            Reason::MissingSegment => finding.code == Code::W302,
+            Reason::Header => finding.detail != reason.to_string(),
+            _ => finding.subject == Subject::TruncatedEnd,
+        };
+        if is_mismatch {
+            error = error.with_mismatch(&finding.detail);
         }
         match &self.scope {
-            Scope::Batches(writers) if !writers.are_known() && self.finding.is_gap() => {
+            Scope::Batches(writers) if !writers.are_known() && finding.is_gap() => {
                 error.unattributed()
             }
-            _ if self.reason == Reason::Entries => error.with_entries(self.finding.indexes),
-            _ if self.reason == Reason::MissingSegment && self.finding.code == Code::W302 => {
-                error.with_mismatch(&self.finding.detail)
-            }
-            _ if self.reason == Reason::Header
-                && self.finding.detail != self.reason.to_string() =>
-            {
-                error.with_mismatch(&self.finding.detail)
-            }
+            _ if reason == Reason::Entries => error.with_entries(finding.indexes),
             _ => error,
         }
     }

@@ -8,11 +8,10 @@
 
 use super::{
     AssessedSegment, Assessment, Depth, IndexUse, Request,
-    chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers, end_without_successor},
+    chain::{ChainBreak, ChainWalk, Link, OlderEntries, Writers, end_without_successor},
     contents::GroupContents,
     defect::{Defect, Scope},
     finding::{Code, Finding},
-    headers::SegmentHeaders,
     newest::NewestRecords,
     records::{self, SegmentScan},
     site::Site,
@@ -29,42 +28,38 @@ use crate::{
     },
 };
 
-/// The contents of the last segment of the chain.
-pub(super) struct NewestSegment {
+/// The segments of the chain, and the contents of the last one.
+pub(super) struct Chain {
+    /// Oldest first.
+    pub(super) older: Vec<AssessedSegment>,
+    pub(super) newest: AssessedSegment,
     pub(super) records: Option<NewestRecords>,
     /// `None` after a read error.
     pub(super) scan: Option<SegmentScan>,
 }
 
-/// Finds the chain, oldest first, and adds its defects to `store`. Returns `None` if no header is
-/// readable.
-pub(super) fn discover(
-    request: Request<'_>,
-    mut headers: SegmentHeaders,
-    store: &mut Assessment,
-) -> Option<(Vec<AssessedSegment>, NewestSegment)> {
-    store.troubles = std::mem::take(&mut headers.troubles);
-    store.headers = headers;
-    let mut discovery = Discovery { request, store };
-    let (segment, newest) = discovery.find_newest()?;
-    let mut segments = discovery.follow(segment, &newest);
-    trust_indexes(&mut segments, newest.scan.as_ref(), store.is_newest_lost);
-    Some((segments, newest))
+/// Finds the chain and adds its defects to `store`. Returns `None` if no header is readable.
+pub(super) fn discover(request: Request<'_>, store: &mut Assessment) -> Option<Chain> {
+    let mut discovery = Discovery { request, store, reachable: Some(SegmentId::MAX) };
+    let mut chain = discovery.find_newest()?;
+    discovery.follow(&mut chain);
+    trust_indexes(&mut chain, store.is_newest_lost);
+    Some(chain)
 }
 
 /// Decides whether the replay may follow index files. An open that finds a group corrupt rebuilds
-/// one from the damaged segment, so the `newest` segment must show that this has not happened.
+/// one from the damaged segment, so the newest segment must show that this has not happened.
 /// No index file makes up for a lost segment.
-fn trust_indexes(chain: &mut [AssessedSegment], newest: Option<&SegmentScan>, is_lost: bool) {
-    let Some((last, sealed)) = chain.split_last_mut() else { return };
+fn trust_indexes(chain: &mut Chain, is_newest_lost: bool) {
+    let Chain { older, newest, scan, .. } = chain;
     let has_sound_groups = |scan: &SegmentScan| {
         let has_lost_changes = scan.defects.iter().any(|it| it.scope.writers().is_some());
-        scan.recorded_corrupt.is_empty() && !(has_lost_changes && last.header.confines_damage())
+        scan.recorded_corrupt.is_empty() && !(has_lost_changes && newest.header.confines_damage())
     };
-    let is_sound = !is_lost
-        && newest.is_some_and(has_sound_groups)
-        && sealed.iter().all(|segment| segment.has_successor);
-    for segment in sealed {
+    let is_sound = !is_newest_lost
+        && scan.as_ref().is_some_and(has_sound_groups)
+        && older.iter().all(|segment| segment.has_successor);
+    for segment in older {
         segment.is_index_trusted = Some(is_sound);
     }
 }
@@ -72,35 +67,34 @@ fn trust_indexes(chain: &mut [AssessedSegment], newest: Option<&SegmentScan>, is
 struct Discovery<'a, 's> {
     request: Request<'a>,
     store: &'s mut Assessment,
+    /// The newest segment that an open reaches after the lost ones so far.
+    reachable: Option<SegmentId>,
 }
 
 impl Discovery<'_, '_> {
     /// Reads the newest segment that shows which groups exist.
-    fn find_newest(&mut self) -> Option<(AssessedSegment, NewestSegment)> {
+    fn find_newest(&mut self) -> Option<Chain> {
         let mut candidates = self.store.headers.valid.values().rev().copied();
         let (header, len) = candidates.next()?;
         let older = candidates.next();
-        let (segment, mut newest) = self.read_newest(&header, len);
+        let mut chain = self.read_newest(&header, len);
         // The end of State and a marker both record the next group number, which is at least 1.
         let lacks_groups = |scan: &mut SegmentScan| {
             header.format.lists_groups() && scan.has_gap && scan.latest.shared.next_group == 0
         };
         if let Some((older, len)) = older
-            && let Some(scan) = newest.scan.take_if(lacks_groups)
+            && let Some(scan) = chain.scan.take_if(lacks_groups)
         {
             // Treat the segment as lost, as if both copies of its header were corrupt.
             self.store.defects.extend(scan.defects);
             self.store.omitted += scan.omitted;
             return Some(self.read_newest(&older, len));
         }
-        Some((segment, newest))
+        Some(chain)
     }
 
-    fn read_newest(
-        &mut self,
-        header: &SegmentHeader,
-        len: u64,
-    ) -> (AssessedSegment, NewestSegment) {
+    /// Returns a chain of only this segment.
+    fn read_newest(&mut self, header: &SegmentHeader, len: u64) -> Chain {
         let fs = self.request.fs;
         self.store.log_id = header.log_id;
         let is_newest_file = header.id == self.store.headers.newest;
@@ -124,9 +118,9 @@ impl Discovery<'_, '_> {
             }
         });
         let sealed_len = sealed.map(|sealed| sealed.sealed_len);
-        let segment =
+        let newest =
             AssessedSegment { sealed_len, corrections, ..AssessedSegment::new(*header, len, None) };
-        (segment, NewestSegment { records, scan: self.value(scan) })
+        Chain { older: Vec::new(), newest, records, scan: self.value(scan) }
     }
 
     /// Checks the index file of the newest segment. Only a sealed segment has one.
@@ -150,37 +144,33 @@ impl Discovery<'_, '_> {
         sealed
     }
 
-    /// Returns the chain that ends with `last`, oldest first.
-    fn follow(&mut self, last: AssessedSegment, newest: &NewestSegment) -> Vec<AssessedSegment> {
+    /// Adds the older segments to `chain`.
+    fn follow(&mut self, chain: &mut Chain) {
         let Request { fs, inventory, .. } = self.request;
-        let scan = newest.scan.as_ref();
+        let newest = &chain.newest.header;
+        let scan = chain.scan.as_ref();
         let shared = scan.map(|scan| scan.latest.shared).unwrap_or_default();
         // Even an obsolete segment may have the value of a slot that a single log's State has lost.
         let with_slots = scan.filter(|scan| !scan.bad_slots.is_latest(0, BATCHES_OFFSET));
         let group0 =
             with_slots.and_then(|scan| scan.groups.get(&0)).filter(|it| it.initial.is_some());
         let first = group0.map(|contents| contents.first);
-        let walk = ChainWalk::new(fs, &inventory.segments, &last.header, shared, first);
+        let walk = ChainWalk::new(fs, &inventory.segments, newest, shared, first);
         // If only one segment file is being inspected, do not follow its predecessor link.
         let older = group0.and_then(GroupContents::older_entries);
-        let mut next = walk.next(&last.header, older).filter(|_| !fs.is_part());
-        let needs_older_entries = !last.header.format.records_oldest_segment();
-        let mut segments = vec![last];
-        // The newest segment that an open reaches after the lost ones so far.
-        let mut reachable = Some(SegmentId::MAX);
-        while let Some(mut segment) = next.and_then(|it| self.resolve(&walk, it, &mut reachable)) {
-            let id = segment.header.id;
-            segment.is_cut_off = Some(id) > reachable;
+        let mut next = walk.next(newest, older).filter(|_| !fs.is_part());
+        let needs_older_entries = !newest.format.records_oldest_segment();
+        while let Some(mut segment) = next.and_then(|link| self.resolve(&walk, link)) {
+            segment.is_cut_off = Some(segment.header.id) > self.reachable;
             let checked = self.check_index(&mut segment);
             self.value(checked);
             let older = needs_older_entries.then(|| self.older_entries(&segment)).flatten();
             next = walk.next(&segment.header, older);
-            segments.push(segment);
+            chain.older.push(segment);
         }
-        segments.reverse();
-        let ids = segments.iter().map(|segment| segment.header.id).collect();
+        chain.older.reverse();
+        let ids = chain.older.iter().map(|segment| segment.header.id).chain([newest.id]).collect();
         self.store.foreign = self.value(walk.foreign(&ids)).unwrap_or_default();
-        segments
     }
 
     fn older_entries(&mut self, segment: &AssessedSegment) -> Option<OlderEntries> {
@@ -193,12 +183,7 @@ impl Discovery<'_, '_> {
     }
 
     /// Returns the segment that `link` names or, if that is lost, the next older one.
-    fn resolve(
-        &mut self,
-        walk: &ChainWalk<'_>,
-        link: Link,
-        reachable: &mut Option<SegmentId>,
-    ) -> Option<AssessedSegment> {
+    fn resolve(&mut self, walk: &ChainWalk<'_>, link: Link) -> Option<AssessedSegment> {
         let fs = self.request.fs;
         let id = link.record.id;
         let path = segment_path(fs, id);
@@ -210,11 +195,8 @@ impl Discovery<'_, '_> {
         let defect = match headers.valid.get(&id) {
             Some(&(header, len)) => match walk.check(&link, &header) {
                 Ok(()) => return Some(AssessedSegment::new(header, len, Some(link))),
-                Err(Mismatch::OtherSegment) => Some(lost(other(), Reason::MissingSegment)),
-                Err(Mismatch::MixedModes) => Some(lost(other(), Reason::MixedModes)),
-                Err(Mismatch::ForeignLog) => {
-                    Some(lost(headers.foreign_log(fs, id), Reason::ForeignLog))
-                }
+                Err(reason @ Reason::ForeignLog) => Some(lost(headers.foreign_log(fs, id), reason)),
+                Err(reason) => Some(lost(other(), reason)),
             },
             // The file could not be read, so it may be intact.
             None if self.store.troubles.concern(&path) => None,
@@ -228,17 +210,16 @@ impl Discovery<'_, '_> {
         if let Some(defect) = defect {
             let unknown = ChainBreak { writers: Writers::UNKNOWN, resume: None };
             let ChainBreak { writers, resume } = self.value(walk.skip(&link)).unwrap_or(unknown);
-            *reachable = resume.map(|link| link.record.id).min(*reachable);
+            self.reachable = resume.map(|link| link.record.id).min(self.reachable);
             resumed = resume;
             let is_invalid = defect.reason == Reason::MixedModes;
             let scope = if is_invalid { Scope::Invalid(writers) } else { Scope::Batches(writers) };
             self.store.defects.push(defect.destroying(scope));
             self.store.lost_segments.insert(id);
         }
-        let valid = &self.store.headers.valid;
-        let older = walk.newest_before(&link, valid.values().map(|(header, _)| header))?;
-        let &(header, len) = valid.get(&older)?;
-        let is_resumed = |link: &Link| link.record.id == older && walk.check(link, &header).is_ok();
+        let mut valid = self.store.headers.valid.values();
+        let &(header, len) = valid.rfind(|(header, _)| walk.may_precede(&link, header))?;
+        let is_resumed = |it: &Link| it.record.id == header.id && walk.check(it, &header).is_ok();
         let link = resumed.filter(is_resumed).or_else(|| {
             let record = self.value(end_without_successor(fs, &header))??;
             Some(Link { successor: link.lost_id(), record })

@@ -91,13 +91,11 @@ pub(crate) fn tail_loss(
     // have lost a batch only if a header past the end of valid data shows that it wrote.
     let is_idle = ending.seq.saturating_add(1).saturating_sub(last_write) > IDLE_SEQS.into()
         && !latest.wrote_after_end.contains(&number);
-    match (ending.length == LengthVerdict::Truncated, ending.verdict == Verdict::Unproven, is_idle)
-    {
+    if ending.length == LengthVerdict::Truncated {
         // A truncated file can have lost both copies of any group's vote.
-        (true, _, _) => Some(DataLoss::Vote),
-        (false, true, false) => Some(DataLoss::UnprovenTail),
-        (false, true, true) | (false, false, _) => None,
+        return Some(DataLoss::Vote);
     }
+    (ending.verdict == Verdict::Unproven && !is_idle).then_some(DataLoss::UnprovenTail)
 }
 
 /// The evidence about the cause for which a group is corrupt.

@@ -6,7 +6,7 @@ use super::{
     AssessedSegment,
     finding::Code,
     indexed_gaps::IndexedLoss,
-    ledger::{EntryLocation, EntryStatus, Ledger, Origin},
+    ledger::{EntryLocation, Ledger, Origin},
     site::Site,
     standing::{Damage, InNewest, Start},
 };
@@ -414,9 +414,8 @@ impl AssessedLog {
             let mut start = range.start;
             for (&index, &offset) in loss.refills.range(range.clone()) {
                 let refill = EntryLocation { segment, offset, origin: Origin::Refill };
-                let status = self.ledger.range_at(index).map(|range| range.status);
-                if matches!(status, Some(EntryStatus::Intact { location, .. }) if location == refill)
-                {
+                let intact = self.ledger.range_at(index).filter(|range| range.is_intact());
+                if intact.is_some_and(|range| range.status.location() == Some(refill)) {
                     self.ledger.mark_missing(start..index);
                     start = index + 1;
                 }

@@ -89,16 +89,15 @@ fn check_end(segment: &SegmentFile, from: u64, sealed: &Predecessor) -> io::Resu
 /// Any read error.
 fn ends_early(segment: &SegmentFile, from: u64, sealed: &Predecessor) -> io::Result<bool> {
     let mut source = BufferedReader::new(&*segment.file, sealed.sealed_len);
+    let salt = segment.header.salt;
     let mut offset = from;
     while offset < sealed.sealed_len {
-        let marker = marker_offset(offset);
-        let end = match end_of(&mut source, segment.header.salt, offset)? {
-            None => end_of(&mut source, segment.header.salt, marker)?,
-            end => end,
-        };
-        match end {
-            Some(end) => offset = end,
-            None => return Ok(is_zero(source.get(offset, BATCH_HEADER_LEN)?)),
+        if let Some(end) = end_of(&mut source, salt, offset)? {
+            offset = end;
+        } else if let Some(end) = end_of(&mut source, salt, marker_offset(offset))? {
+            offset = end;
+        } else {
+            return Ok(is_zero(source.get(offset, BATCH_HEADER_LEN)?));
         }
     }
     Ok(false)
@@ -106,10 +105,8 @@ fn ends_early(segment: &SegmentFile, from: u64, sealed: &Predecessor) -> io::Res
 
 /// Returns the end of the batch at `offset`, or `None` if there is no valid header.
 fn end_of(source: &mut BufferedReader<'_>, salt: u64, offset: u64) -> io::Result<Option<u64>> {
-    let Some(header) = BatchHeader::peek(source.get(offset, BATCH_HEADER_LEN)?, salt, offset)
-    else {
-        return Ok(None);
-    };
+    let bytes = source.get(offset, BATCH_HEADER_LEN)?;
+    let Some(header) = BatchHeader::peek(bytes, salt, offset) else { return Ok(None) };
     let valid = header.is_crc_valid(source.get(offset, header.metadata_len())?, salt, offset);
     Ok(valid.then_some(offset + header.len() as u64))
 }

@@ -68,11 +68,6 @@ struct RowCheck {
 }
 
 impl RowCheck {
-    fn new(index: SegmentIndex) -> Self {
-        let checked = index.rows.first().map_or(index.next, |row| row.first);
-        Self { index, checked, lost: Vec::new() }
-    }
-
     /// Records that the batch at `offset` appended `found`. Only the entries that belong to the
     /// batch's row count, because the others were truncated.
     fn observe(&mut self, offset: u64, found: Range<Index>) {
@@ -134,14 +129,14 @@ impl RowCheck {
 
 /// Walks the segment. Returns `None` if its end or a part of its index file is lost.
 pub(super) fn check_rows(fs: &dyn Fs, segment: &AssessedSegment) -> Result<Option<IndexedLosses>> {
-    if segment.index == IndexUse::None {
-        return Ok(None);
-    }
-    let Some(sealed) = segment.sealed() else { return Ok(None) };
+    let sealed = segment.sealed().filter(|_| segment.index != IndexUse::None);
+    let Some(sealed) = sealed else { return Ok(None) };
     let Some(index) = IndexFile::read(fs, sealed.id)? else { return Ok(None) };
     let mut checks = BTreeMap::new();
     let has_rows = index.read_all_rows(fs, |group, rows| {
-        checks.insert(group.number, RowCheck::new(SegmentIndex { rows, ..group.index.clone() }));
+        let checked = rows.first().map_or(group.index.next, |row| row.first);
+        let index = SegmentIndex { rows, ..group.index.clone() };
+        checks.insert(group.number, RowCheck { index, checked, lost: Vec::new() });
     })?;
     if !has_rows {
         return Ok(None);

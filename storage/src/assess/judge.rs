@@ -136,9 +136,8 @@ impl Judge<'_> {
     /// Returns whether the corrupt payload at `site` is the live copy of the entry `id`.
     fn is_live(&self, number: GroupNumber, id: EntryId, site: Site) -> bool {
         let range = self.groups.get(&number).and_then(|group| group.log.ledger.range_at(id.index));
-        range.is_some_and(|range| {
-            matches!(range.status, EntryStatus::BadPayload { location, .. } if location.site() == site)
-        })
+        let status = range.map(|range| range.status);
+        matches!(status, Some(EntryStatus::BadPayload { location, .. }) if location.site() == site)
     }
 
     fn judge_lost_changes(&mut self, mut defect: Defect, writers: &Writers) -> Defect {
@@ -169,15 +168,13 @@ impl Judge<'_> {
                 Wrote::No if is_writer || was_rewritten => Wrote::Yes,
                 other => other,
             };
-            // Releases before the damage flag left no other trace of a refill.
-            let is_refilled = place == Place::Indexed && in_gap == Some(&None) && !was_rewritten;
             let is_needed = match place {
                 Place::Described => is_listed,
+                // All were refilled. Releases before the damage flag left no other trace of that.
+                Place::Indexed if in_gap == Some(&None) && !was_rewritten => continue,
                 _ => group.needs(site.segment),
             };
-            let place = if is_refilled { Place::Described } else { place };
-            let is_needed = is_needed && !is_refilled;
-            let effect = effect_of(LostChanges { place, wrote, is_needed, ..for_any_group });
+            let effect = effect_of(LostChanges { wrote, is_needed, ..for_any_group });
             if effect == Effect::Harmless {
                 continue;
             }
@@ -189,16 +186,11 @@ impl Judge<'_> {
             defect.effect = defect.effect.max(effect);
             affected.push(number);
         }
-        self.describe(defect, writers, affected)
+        self.describe(defect, writers, &affected)
     }
 
     /// Completes the finding of `defect`, which has an effect on the `affected` groups.
-    fn describe(
-        &self,
-        mut defect: Defect,
-        writers: &Writers,
-        affected: Vec<GroupNumber>,
-    ) -> Defect {
+    fn describe(&self, mut defect: Defect, writers: &Writers, affected: &[GroupNumber]) -> Defect {
         let is_confined = self.store.newest().header.confines_damage();
         if let [number] = affected[..]
             && let Some(indexes) = self.groups[&number].entries_lost_in(&defect)
@@ -208,7 +200,7 @@ impl Judge<'_> {
         // A finding without groups concerns all of them.
         let is_unattributed =
             is_confined && defect.effect == Effect::Refused && !writers.are_known();
-        defect.finding.numbers = if is_unattributed { Vec::new() } else { affected };
+        defect.finding.numbers = if is_unattributed { Vec::new() } else { affected.to_vec() };
         // An open refuses a foreign segment even if no group needs the one that it replaces.
         if defect.effect == Effect::Harmless && defect.finding.code != Code::W303 {
             let writers = writers.known().filter(|_| defect.finding.is_gap());
@@ -296,13 +288,7 @@ impl Judge<'_> {
                 fs.file_path(Dir::Snapshots, &SnapshotName::new(number, mark.id).file_name());
             let detail = "the log requires this snapshot and cannot be opened without it";
             let finding = Finding::error(Code::W502, path, detail).for_group(number);
-            let effect = effect_of(LostChanges {
-                place: Place::Newest,
-                is_confined: header.confines_damage(),
-                is_invalid: false,
-                wrote: Wrote::Yes,
-                is_needed: true,
-            });
+            let effect = if header.confines_damage() { Effect::Corrupt } else { Effect::Refused };
             let defect = Defect { effect, ..Defect::new(Site::of(header.id), finding) };
             let defect = defect.because(Reason::MissingSnapshot, Evidence::Marked);
             if effect == Effect::Corrupt && self.groups.contains_key(&number) {

@@ -200,12 +200,14 @@ impl<'a> Request<'a> {
     /// length of each segment that it has finished.
     pub(crate) fn run_with(
         self,
-        headers: SegmentHeaders,
+        mut headers: SegmentHeaders,
         progress: &mut dyn FnMut(SegmentId, u64),
     ) -> Assessment {
-        let mut store = Assessment { codec: self.codec.clone(), ..Assessment::default() };
-        if let Some((chain, newest)) = discover::discover(self, headers, &mut store) {
-            replay::replay(self, &mut store, &chain, newest, progress);
+        let codec = self.codec.clone();
+        let troubles = std::mem::take(&mut headers.troubles);
+        let mut store = Assessment { codec, headers, troubles, ..Assessment::default() };
+        if let Some(chain) = discover::discover(self, &mut store) {
+            replay::replay(self, &mut store, chain, progress);
             judge::judge(self, &mut store);
         }
         store

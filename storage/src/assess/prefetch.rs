@@ -40,17 +40,15 @@ pub(super) fn with_prefetch(
     work: impl FnOnce(&mut Prefetcher<'_>),
 ) {
     // A quick assessment skips most segments.
-    let count = match request.threads {
-        threads if threads > 1 && request.depth != Depth::Quick => threads.min(segments.len()),
-        _ => 0,
-    };
+    let is_parallel = request.threads > 1 && request.depth != Depth::Quick;
+    let count = if is_parallel { request.threads.min(segments.len()) } else { 0 };
     thread::scope(|scope| {
         let threads = (0..count).map(|number| {
             let (to, from) = sync_channel(CHUNKS_MAX / count);
             // If the thread cannot be started, its channel is closed and the caller reads instead.
             let _ = thread::Builder::new().spawn_scoped(scope, move || {
                 let mut own = segments.iter().skip(number).step_by(count);
-                own.try_for_each(|segment| send_segment(request, segment, &to))
+                own.try_for_each(|segment| request.send_segment(segment, &to))
             });
             from
         });
@@ -83,32 +81,29 @@ impl Prefetcher<'_> {
     }
 }
 
-/// Breaks if the receiver is gone.
-fn send_segment(
-    request: Request<'_>,
-    segment: &AssessedSegment,
-    to: &SyncSender<Message>,
-) -> ControlFlow<()> {
-    let send = |message| to.send(message).map_or(ControlFlow::Break(()), ControlFlow::Continue);
-    let mut chunk = Vec::new();
-    let mut memory = 0;
-    // A long message is followed by empty ones, so that it takes its share of the channel.
-    let pad =
-        |memory| (1..memory / CHUNK_MEMORY).try_for_each(|_| send(Message::Records(Vec::new())));
-    let result = request.read(segment, &mut |record| {
-        memory += record.memory_use();
-        chunk.push(record);
-        if memory < CHUNK_MEMORY {
-            return ControlFlow::Continue(());
-        }
-        send(Message::Records(std::mem::take(&mut chunk)))?;
-        pad(std::mem::take(&mut memory))
-    });
-    send(Message::Records(chunk))?;
-    send(Message::End(Box::new(result)))
-}
-
 impl Request<'_> {
+    /// Breaks if the receiver is gone.
+    fn send_segment(self, segment: &AssessedSegment, to: &SyncSender<Message>) -> ControlFlow<()> {
+        let send = |message| to.send(message).map_or(ControlFlow::Break(()), ControlFlow::Continue);
+        let mut chunk = Vec::new();
+        let mut memory = 0;
+        // A long message is followed by empty ones, so that it takes its share of the channel.
+        let pad = |memory| {
+            (1..memory / CHUNK_MEMORY).try_for_each(|_| send(Message::Records(Vec::new())))
+        };
+        let result = self.read(segment, &mut |record| {
+            memory += record.memory_use();
+            chunk.push(record);
+            if memory < CHUNK_MEMORY {
+                return ControlFlow::Continue(());
+            }
+            send(Message::Records(std::mem::take(&mut chunk)))?;
+            pad(std::mem::take(&mut memory))
+        });
+        send(Message::Records(chunk))?;
+        send(Message::End(Box::new(result)))
+    }
+
     fn read(self, segment: &AssessedSegment, each: RecordVisitor<'_>) -> Result<SegmentScan> {
         let file = SegmentFile::open(self.fs, segment.header.id)?;
         read_linked(self.fs, file, segment.link, &self.entry_codec(), each)

@@ -16,10 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     AssessedLog, AssessedSegment, Assessment, Depth, IndexUse, Request,
     defect::Defect,
-    discover::NewestSegment,
+    discover::Chain,
     finding::ReadFailure,
     group::{GapSite, HiddenHardState},
     indexed_gaps::check_rows,
+    newest::NewestRecords,
     prefetch::{Prefetcher, with_prefetch},
     records::{DEFECTS_MAX, SegmentScan},
     site::Site,
@@ -38,21 +39,20 @@ use crate::{
 pub(super) fn replay(
     request: Request<'_>,
     store: &mut Assessment,
-    chain: &[AssessedSegment],
-    newest: NewestSegment,
+    chain: Chain,
     progress: &mut dyn FnMut(SegmentId, u64),
 ) {
-    let Some((last, older)) = chain.split_last() else { return };
+    let Chain { older, newest, records, scan } = chain;
     store.logs.insert(0, AssessedLog::unknown(0));
     let mut before = Predecessors::default();
-    with_prefetch(request, older, |reader| {
-        for segment in older {
+    with_prefetch(request, &older, |reader| {
+        for segment in &older {
             before = SegmentReplay::new(request, store, segment, before).replay_sealed(reader);
             progress(segment.header.id, segment.len);
         }
     });
-    SegmentReplay::new(request, store, last, before).replay_newest(newest);
-    progress(last.header.id, last.len);
+    SegmentReplay::new(request, store, &newest, before).replay_newest(records, scan);
+    progress(newest.header.id, newest.len);
 }
 
 /// What the replay of a segment needs to know about the older ones.
@@ -114,9 +114,6 @@ impl<'a> SegmentReplay<'a> {
         let previous = store.segments.last().map(|segment| segment.header.id);
         let missing = header.predecessor.map(|named| named.id).filter(|id| Some(*id) != previous);
         let missing = missing.map(|id| GapSite { site: Site::of(id), is_indexed: false });
-        for log in store.logs.values_mut() {
-            log.ledger.end_range();
-        }
         Self {
             request,
             store,
@@ -220,7 +217,7 @@ impl<'a> SegmentReplay<'a> {
         before
     }
 
-    fn replay_newest(mut self, newest: NewestSegment) {
+    fn replay_newest(mut self, records: Option<NewestRecords>, scan: Option<SegmentScan>) {
         for log in self.store.logs.values_mut() {
             if let Some(seq) = log.last_write_seq {
                 // The state at the end of the previous segment replaces the group's row in this
@@ -229,9 +226,8 @@ impl<'a> SegmentReplay<'a> {
                 log.initial_write_seq = seq;
             }
         }
-        let replayed =
-            newest.records.into_iter().try_for_each(|all| all.replay(|it| self.on_record(it)));
-        let complete = self.store.troubles.value(self.request.fs, replayed).and(newest.scan);
+        let replayed = records.into_iter().try_for_each(|all| all.replay(|it| self.on_record(it)));
+        let complete = self.store.troubles.value(self.request.fs, replayed).and(scan);
         let unread = SegmentScan::default();
         let scan = complete.as_ref().unwrap_or(&unread);
         self.lose_slots(complete.as_ref());

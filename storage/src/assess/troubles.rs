@@ -34,30 +34,11 @@ struct SavedError {
 impl SavedError {
     fn of(file: PathBuf, error: &Error) -> Self {
         let Error::Io { source, .. } = error else {
-            return Self {
-                failure: ReadFailure::new(file, error),
-                kind: ErrorKind::Other,
-                code: None,
-            };
+            let failure = ReadFailure::new(file, error);
+            return Self { failure, kind: ErrorKind::Other, code: None };
         };
         let failure = ReadFailure::Io { file, message: source.to_string() };
         Self { failure, kind: source.kind(), code: source.raw_os_error() }
-    }
-
-    fn into_error(self) -> Error {
-        match self.failure {
-            ReadFailure::NewerFormat { file: path, found, supported } => {
-                Error::NewerFormat { path, found, supported }
-            }
-            ReadFailure::Io { file, message } => {
-                let of_system = self.code.map(io::Error::from_raw_os_error);
-                Error::io(
-                    "read",
-                    file,
-                    of_system.unwrap_or_else(|| io::Error::new(self.kind, message)),
-                )
-            }
-        }
     }
 }
 
@@ -94,6 +75,16 @@ impl Troubles {
     /// # Errors
     /// `Io`, `NewerFormat`.
     pub(crate) fn check(&self) -> Result<()> {
-        self.first.clone().map_or(Ok(()), |first| Err(first.into_error()))
+        let Some(SavedError { failure, kind, code }) = self.first.clone() else { return Ok(()) };
+        match failure {
+            ReadFailure::NewerFormat { file: path, found, supported } => {
+                Err(Error::NewerFormat { path, found, supported })
+            }
+            ReadFailure::Io { file, message } => {
+                let of_system = code.map(io::Error::from_raw_os_error);
+                let source = of_system.unwrap_or_else(|| io::Error::new(kind, message));
+                Err(Error::io("read", file, source))
+            }
+        }
     }
 }

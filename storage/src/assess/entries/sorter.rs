@@ -62,12 +62,6 @@ impl Scratch {
         Some(Self { file, offset: 0, end })
     }
 
-    /// Frees the file's space.
-    fn cleared(self) -> Option<Self> {
-        // DURABILITY: no sync, because no later process reads the file.
-        self.file.truncate(0).ok().map(|()| self)
-    }
-
     fn clamp(&self, len: usize) -> usize {
         usize::try_from(self.end - self.offset).map_or(len, |left| left.min(len))
     }
@@ -151,6 +145,7 @@ impl Run {
 }
 
 /// Returns the entries of one request after another.
+#[derive(Default)]
 pub(crate) struct Sorter<'a> {
     wanted: Vec<Wanted<'a>>,
     next_request: usize,
@@ -198,16 +193,8 @@ const fn size(stored: &StoredEntry) -> usize {
 }
 
 impl<'a> Sorter<'a> {
-    pub(crate) const fn new(wanted: Vec<Wanted<'a>>, scratch: Option<Scratch>) -> Self {
-        Self {
-            wanted,
-            next_request: 0,
-            scratch,
-            shared_disk: None,
-            sizes: Vec::new(),
-            memory: BTreeMap::new(),
-            runs: BTreeMap::new(),
-        }
+    pub(crate) fn new(wanted: Vec<Wanted<'a>>, scratch: Option<Scratch>) -> Self {
+        Self { wanted, scratch, ..Self::default() }
     }
 
     /// Empties the scratch file whenever its file system, `fs`, has little more than `reserved`
@@ -256,9 +243,11 @@ impl<'a> Sorter<'a> {
         stored
     }
 
+    /// Frees the space of the scratch file, or gives the file up.
     fn clear_runs(&mut self) {
         self.runs.clear();
-        self.scratch = self.scratch.take().and_then(Scratch::cleared);
+        // DURABILITY: no sync, because no later process reads the file.
+        self.scratch.take_if(|scratch| scratch.file.truncate(0).is_err());
     }
 
     /// Returns the end of the requests from `first` on that fit in `capacity` bytes, and one more.

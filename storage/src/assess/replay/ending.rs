@@ -5,7 +5,7 @@
 //!
 //! INVARIANT: a group's hard state counts as known only if no lost batch can have changed it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::SegmentReplay;
 use crate::{
@@ -26,8 +26,6 @@ use crate::{
     },
     error::Reason,
     hard_state::data_loss::DataLoss,
-    layout::SegmentId,
-    segment::header::SegmentHeader,
 };
 
 /// How many group numbers to skip if a segment is lost. Groups may have been added in that segment,
@@ -38,10 +36,10 @@ impl SegmentReplay<'_> {
     /// Determines each group's final hard state and losses after the newest segment has been read.
     pub(super) fn finish(&mut self, scan: &SegmentScan) {
         let SegmentScan { ending, latest, .. } = scan;
-        let SegmentHeader { id: segment, predecessor, .. } = self.header;
         let mut attribution = scan.attribution.clone();
         let mut shared = latest.shared;
         if self.store.is_newest_lost {
+            let segment = self.header.id;
             let from = ending.valid_end;
             let prev_seq = Some(ending.seq);
             attribution.add_gap(LostRange { segment, from, to: u64::MAX, prev_seq });
@@ -67,10 +65,8 @@ impl SegmentReplay<'_> {
         logs.retain(|number, log| {
             *number == 0 || (log.key.is_some() && by_key[&log.key] == *number)
         });
-        let older = self.store.segments.iter().map(|older| older.header.predecessor);
-        let chain = older.chain([predecessor]).flatten().map(|named| named.id).collect();
         for log in logs.values_mut() {
-            self.finish_log(log, scan, &attribution, &chain);
+            self.finish_log(log, scan, &attribution);
         }
         self.store.recorded_corrupt.retain(|number, _| logs.contains_key(number));
         self.store.logs = logs;
@@ -78,14 +74,7 @@ impl SegmentReplay<'_> {
         self.store.has_unattributed_gap = attribution.first_unattributed().is_some();
     }
 
-    /// `chain` lists the predecessors that the segments name.
-    fn finish_log(
-        &self,
-        log: &mut AssessedLog,
-        scan: &SegmentScan,
-        attribution: &GapAttribution,
-        chain: &BTreeSet<SegmentId>,
-    ) {
+    fn finish_log(&self, log: &mut AssessedLog, scan: &SegmentScan, attribution: &GapAttribution) {
         let SegmentScan { ending, latest, .. } = scan;
         let number = log.number;
         let records_writers = self.header.format.records_writers();
@@ -108,7 +97,7 @@ impl SegmentReplay<'_> {
         log.may_lack_first_entries = !log.has_state() && !self.store.segments_with_gaps.is_empty();
         let mut tail = tail_loss(ending, latest, number, log.last_write_seq.unwrap_or(ending.seq));
         if records_writers {
-            let may_have_written = self.attribute_damage(log, attribution, chain);
+            let may_have_written = self.attribute_damage(log, attribution);
             if may_have_written {
                 tail = tail.max(Some(DataLoss::UnprovenTail));
                 log.may_be_in_gap = log.corruption().is_none();
@@ -136,12 +125,7 @@ impl SegmentReplay<'_> {
 
     /// Decides whether a group of a multi-group store is corrupt, and whether its hard state is
     /// known. Returns whether the group may have written in an unattributed gap.
-    fn attribute_damage(
-        &self,
-        log: &mut AssessedLog,
-        attribution: &GapAttribution,
-        chain: &BTreeSet<SegmentId>,
-    ) -> bool {
+    fn attribute_damage(&self, log: &mut AssessedLog, attribution: &GapAttribution) -> bool {
         // A marker that shows which groups wrote in a gap also repeats their hard state. Only an
         // unattributed gap can therefore hide a vote.
         let unattributed = attribution.first_unattributed();
@@ -175,10 +159,11 @@ impl SegmentReplay<'_> {
         }
         if let Some(Damage { cause, lost_slots, .. }) = log.damage {
             let GroupCorruption { segment, reason, .. } = cause;
+            let headers = self.store.segments.iter().map(|it| &it.header).chain([&self.header]);
             log.hidden = hidden_by(CauseEvidence {
                 reason,
                 is_attributed: segment == self.header.id && !is_end_lost,
-                is_in_chain: chain.contains(&segment),
+                is_in_chain: headers.filter_map(|it| it.predecessor).any(|it| it.id == segment),
                 may_hide_cause: log.unmarked_in < Some(segment),
                 is_ordered: lost_slots == Class::Ordered,
             });
