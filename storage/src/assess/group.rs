@@ -371,7 +371,7 @@ impl AssessedLog {
     pub(crate) fn is_used(&self) -> bool {
         let state = &self.ledger.state;
         let has_metadata =
-            state.hard_state.term > 0 || state.mark.is_some() || state.slots.len() > 0;
+            state.hard_state.term > 0 || state.mark.is_some() || !state.slots.is_empty();
         has_metadata || state.first < state.next || self.last_write_seq.is_some_and(|seq| seq > 0)
     }
 
