@@ -21,7 +21,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 /// Counts and logs the failure of a task in the directory of `fs`.
 pub(crate) fn report(fs: &dyn Fs, task: &'static str, error: &dyn Display) {
     static FAILING: Mutex<BTreeMap<Key, Failures>> = Mutex::new(BTreeMap::new());
-    metrics::background_failure();
+    metrics::count(metrics::BACKGROUND_FAILURES, 1);
     let key = (fs.root().to_owned(), task);
     let due =
         record(&mut FAILING.lock().unwrap_or_else(PoisonError::into_inner), key, Instant::now());

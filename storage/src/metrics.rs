@@ -14,7 +14,23 @@
 //! | `raft_wal_recovery_duration_seconds` | histogram |
 //! | `raft_wal_recovery_dropped_bytes_total` | counter: bytes that recovery discarded |
 
+#![cfg_attr(not(feature = "metrics"), expect(unused_variables, reason = "nothing is recorded"))]
+
 use std::time::Duration;
+
+pub(crate) const FSYNC_DURATION: &str = "raft_wal_fsync_duration_seconds";
+pub(crate) const ROTATE_DURATION: &str = "raft_wal_rotate_duration_seconds";
+pub(crate) const RECOVERY_DURATION: &str = "raft_wal_recovery_duration_seconds";
+pub(crate) const BATCHES: &str = "raft_wal_batches_total";
+pub(crate) const WRITTEN_BYTES: &str = "raft_wal_written_bytes_total";
+pub(crate) const SYNC_FAILURES: &str = "raft_wal_sync_failures_total";
+pub(crate) const BACKGROUND_FAILURES: &str = "raft_wal_background_failures_total";
+pub(crate) const SCRUBBED_BYTES: &str = "raft_wal_scrubbed_bytes_total";
+pub(crate) const DAMAGED_BATCHES: &str = "raft_wal_damaged_batches_total";
+pub(crate) const FILES_REUSED: &str = "raft_wal_files_reused_total";
+pub(crate) const DROPPED_BYTES: &str = "raft_wal_recovery_dropped_bytes_total";
+pub(crate) const OLDEST_UNVERIFIED: &str = "raft_wal_oldest_unverified_seconds";
+pub(crate) const OLDEST_PENDING_IO: &str = "raft_wal_oldest_pending_io_seconds";
 
 /// Upper bounds in seconds that suit fsync latency: 16 µs doubling up to 8 s.
 pub const FSYNC_BUCKETS: [f64; 20] = [
@@ -30,103 +46,47 @@ pub fn describe() {
     use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
     let histograms = [
-        ("raft_wal_fsync_duration_seconds", "Duration of each sync of the log's batches."),
-        ("raft_wal_rotate_duration_seconds", "Time to rotate to a new segment file."),
-        ("raft_wal_recovery_duration_seconds", "Time to open the log."),
+        (FSYNC_DURATION, "Duration of each sync of the log's batches."),
+        (ROTATE_DURATION, "Time to rotate to a new segment file."),
+        (RECOVERY_DURATION, "Time to open the log."),
     ];
     for (name, text) in histograms {
         describe_histogram!(name, Unit::Seconds, text);
     }
     let counters = [
-        ("raft_wal_batches_total", Unit::Count, "Batches written to the log."),
-        ("raft_wal_written_bytes_total", Unit::Bytes, "Bytes of batches written to the log."),
-        ("raft_wal_sync_failures_total", Unit::Count, "Syncs of the log that failed."),
-        ("raft_wal_background_failures_total", Unit::Count, "Background tasks that failed."),
-        ("raft_wal_scrubbed_bytes_total", Unit::Bytes, "Bytes that the scrubber has read."),
-        ("raft_wal_damaged_batches_total", Unit::Count, "Damaged entries found."),
-        ("raft_wal_files_reused_total", Unit::Count, "Trimmed segment files that were recycled."),
-        (
-            "raft_wal_recovery_dropped_bytes_total",
-            Unit::Bytes,
-            "Bytes after the last valid batch that recovery discarded.",
-        ),
+        (BATCHES, Unit::Count, "Batches written to the log."),
+        (WRITTEN_BYTES, Unit::Bytes, "Bytes of batches written to the log."),
+        (SYNC_FAILURES, Unit::Count, "Syncs of the log that failed."),
+        (BACKGROUND_FAILURES, Unit::Count, "Background tasks that failed."),
+        (SCRUBBED_BYTES, Unit::Bytes, "Bytes that the scrubber has read."),
+        (DAMAGED_BATCHES, Unit::Count, "Damaged entries found."),
+        (FILES_REUSED, Unit::Count, "Trimmed segment files that were recycled."),
+        (DROPPED_BYTES, Unit::Bytes, "Bytes after the last valid batch that recovery discarded."),
     ];
     for (name, unit, text) in counters {
         describe_counter!(name, unit, text);
         count(name, 0);
     }
     let age = "Age of the oldest byte of the log that was not scrubbed since it was written.";
-    describe_gauge!("raft_wal_oldest_unverified_seconds", Unit::Seconds, age);
+    describe_gauge!(OLDEST_UNVERIFIED, Unit::Seconds, age);
     let age = "Age of the oldest write or sync that is still in progress; 0 if there is none.";
-    describe_gauge!("raft_wal_oldest_pending_io_seconds", Unit::Seconds, age);
+    describe_gauge!(OLDEST_PENDING_IO, Unit::Seconds, age);
 }
 
-pub(crate) fn batch_written(bytes: usize) {
-    count("raft_wal_batches_total", 1);
-    count("raft_wal_written_bytes_total", bytes as u64);
-}
-
-pub(crate) fn fsync(took: Duration) {
-    record("raft_wal_fsync_duration_seconds", took);
-}
-
-pub(crate) fn rotated(took: Duration) {
-    record("raft_wal_rotate_duration_seconds", took);
-}
-
-pub(crate) fn sync_failed() {
-    count("raft_wal_sync_failures_total", 1);
-}
-
-pub(crate) fn background_failure() {
-    count("raft_wal_background_failures_total", 1);
-}
-
-pub(crate) fn scrubbed(bytes: u64) {
-    count("raft_wal_scrubbed_bytes_total", bytes);
-}
-
-pub(crate) fn damaged(batches: u64) {
-    count("raft_wal_damaged_batches_total", batches);
-}
-
-pub(crate) fn file_reused() {
-    count("raft_wal_files_reused_total", 1);
-}
-
-pub(crate) fn recovered(took: Duration, dropped: u64) {
-    record("raft_wal_recovery_duration_seconds", took);
-    count("raft_wal_recovery_dropped_bytes_total", dropped);
-}
-
-pub(crate) fn oldest_unverified(age: Duration) {
-    set("raft_wal_oldest_unverified_seconds", age);
-}
-
-pub(crate) fn oldest_pending_io(age: Duration) {
-    set("raft_wal_oldest_pending_io_seconds", age);
-}
-
-#[cfg(feature = "metrics")]
-fn set(name: &'static str, age: Duration) {
+/// Sets a gauge.
+pub(crate) fn set(name: &'static str, age: Duration) {
+    #[cfg(feature = "metrics")]
     metrics::gauge!(name).set(age.as_secs_f64());
 }
 
-#[cfg(feature = "metrics")]
-fn count(name: &'static str, by: u64) {
+/// Increases a counter.
+pub(crate) fn count(name: &'static str, by: u64) {
+    #[cfg(feature = "metrics")]
     metrics::counter!(name).increment(by);
 }
 
-#[cfg(feature = "metrics")]
-fn record(name: &'static str, took: Duration) {
+/// Adds a value to a histogram.
+pub(crate) fn record(name: &'static str, took: Duration) {
+    #[cfg(feature = "metrics")]
     metrics::histogram!(name).record(took.as_secs_f64());
 }
-
-#[cfg(not(feature = "metrics"))]
-fn set(_: &'static str, _: Duration) {}
-
-#[cfg(not(feature = "metrics"))]
-fn count(_: &'static str, _: u64) {}
-
-#[cfg(not(feature = "metrics"))]
-fn record(_: &'static str, _: Duration) {}

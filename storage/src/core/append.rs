@@ -35,7 +35,8 @@ impl Writer {
         if self.tail.memory_use() > self.stream.options.unsynced_memory_max() {
             self.stream.require_sync();
         }
-        metrics::batch_written(len);
+        metrics::count(metrics::BATCHES, 1);
+        metrics::count(metrics::WRITTEN_BYTES, len as u64);
         Ok(appended)
     }
 

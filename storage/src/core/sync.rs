@@ -55,7 +55,7 @@ impl Core {
         // above and includes only completed writes.
         let result = self.sync_file(&segment, SyncPoint::Batches);
         let took = started.elapsed();
-        metrics::fsync(took);
+        metrics::record(metrics::FSYNC_DURATION, took);
         if let Err(e) = result {
             return Ok(SyncOutcome::Failed(e));
         }

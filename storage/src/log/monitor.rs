@@ -61,7 +61,7 @@ impl Monitor {
     fn run(&self) {
         while !lock(&self.logs).is_empty() {
             let age = self.check();
-            metrics::oldest_pending_io(age);
+            metrics::set(metrics::OLDEST_PENDING_IO, age);
             // I/O that has not started yet cannot count as stalled any sooner.
             std::thread::sleep(if age.is_zero() { STALL } else { STALL / 2 });
         }

@@ -133,7 +133,7 @@ impl Progress {
         let due = schedule.next_due(sealed, |segment| segment.id(), now).cloned();
         drop(writer);
         let oldest = if schedule.is_behind() { Some(*opened_at) } else { schedule.oldest_scrub() };
-        metrics::oldest_unverified(oldest.map(|at| now - at).unwrap_or_default());
+        metrics::set(metrics::OLDEST_UNVERIFIED, oldest.map(|at| now - at).unwrap_or_default());
         due
     }
 
@@ -283,7 +283,7 @@ impl<'a> Scrubber<'a> {
             debug_assert!(scan.offset > offset, "the scrub went from {offset} to {}", scan.offset);
             let read = scan.offset - counted;
             if read >= IO_STEP {
-                metrics::scrubbed(read);
+                metrics::count(metrics::SCRUBBED_BYTES, read);
                 counted = scan.offset;
                 // A deleted segment occupies its space until the scrub ends.
                 pause(self.core, started, read_time(scan.offset, rate), || segment.is_unlinked());
@@ -292,7 +292,7 @@ impl<'a> Scrubber<'a> {
                 }
             }
         }
-        metrics::scrubbed(scan.offset - counted);
+        metrics::count(metrics::SCRUBBED_BYTES, scan.offset - counted);
         if damage.is_none() && scan.offset >= end {
             segment.verified.trust_all();
             if self.core.options.read_mode == ReadMode::Mapped {

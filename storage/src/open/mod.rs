@@ -180,7 +180,8 @@ pub(crate) fn open_locked(
     } else if report.vote_maybe_lost() {
         tracing::error!("the newest segment was truncated externally; a vote may be lost");
     }
-    metrics::recovered(report.took, report.dropped_bytes);
+    metrics::record(metrics::RECOVERY_DURATION, report.took);
+    metrics::count(metrics::DROPPED_BYTES, report.dropped_bytes);
     tracing::info!(
         log_id = %report.log_id,
         window = ?report.window,

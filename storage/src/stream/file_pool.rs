@@ -242,7 +242,7 @@ pub(crate) fn reuse(
     while let Some(TrimmedFile { name, segment, .. }) = next() {
         match recycle_segment(&name, segment) {
             Ok(Some(blank)) => {
-                metrics::file_reused();
+                metrics::count(metrics::FILES_REUSED, 1);
                 return Some(blank);
             }
             Ok(None) => {}

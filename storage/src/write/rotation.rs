@@ -163,7 +163,7 @@ impl<'a> Rotator<'a> {
         let offsets = self.writer.stream.offsets();
         let end = DurablePoint { end: offsets.end(), seq: offsets.seq() };
         self.switch(Handover::sealing(self.active(), end, Vec::new()), class)?;
-        metrics::rotated(started.elapsed());
+        metrics::record(metrics::ROTATE_DURATION, started.elapsed());
         Ok(())
     }
 
@@ -220,7 +220,7 @@ impl<'a> Rotator<'a> {
     /// stay in memory for the next attempt. Any other failure poisons the log.
     fn recover_from_failed_sync(&mut self, e: &Error) -> Result<()> {
         tracing::error!(error = %e, segment = self.active().id(), "sync failed");
-        metrics::sync_failed();
+        metrics::count(metrics::SYNC_FAILURES, 1);
         self.writer.stream.health.mark_unwritable(e.to_string());
         self.replace_failed_segment().inspect_err(|next| {
             if !next.is_shortage() {

@@ -144,7 +144,7 @@ impl<'a> Turn<'a> {
                 return Ok(false);
             }
             reader.load_in_steps(self.record.next_chunk, step_len, |len| {
-                metrics::scrubbed(len);
+                metrics::count(metrics::SCRUBBED_BYTES, len);
                 read_len += len;
                 if rate > 0 {
                     pause(self.core, started, read_time(read_len, rate), || !self.is_marked());

@@ -194,7 +194,7 @@ impl PublishedLog {
             }
         }
         if self.faulty.record(faulty) {
-            metrics::damaged(1);
+            metrics::count(metrics::DAMAGED_BATCHES, 1);
             self.faulty.queue_warning(index, &e);
         }
         match self.shared.on_damage {
