@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The contents of a log directory. Lengths are in bytes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Inventory {
     /// The directory.
@@ -62,11 +62,8 @@ pub struct Inventory {
 /// `NotALog` if the directory is missing or contains no log files; `Io`.
 pub fn list_files(fs: &dyn Fs) -> Result<Inventory> {
     let not_a_log = || Error::NotALog { path: fs.root().to_path_buf() };
-    let lock = fs.lock_state();
-    let found = match Inventory::of(fs, lock, &Dir::ALL) {
-        Err(e) if e.is_not_found() => return Err(not_a_log()),
-        other => other?,
-    };
+    let found = Inventory::of(fs, fs.lock_state(), &Dir::ALL);
+    let found = found.map_err(|e| if e.is_not_found() { not_a_log() } else { e })?;
     let has_snapshot = found.snapshot_files().next().is_some();
     let nothing = found.segments.is_empty() && found.indexes.is_empty() && !has_snapshot;
     if nothing && found.irregular.is_empty() { Err(not_a_log()) } else { Ok(found) }
@@ -83,20 +80,7 @@ impl Inventory {
 
     /// Lists only the directories in `dirs`.
     pub(crate) fn of(fs: &dyn Fs, lock: LockState, dirs: &[Dir]) -> Result<Self> {
-        let mut found = Self {
-            lock,
-            path: fs.root().to_path_buf(),
-            segments: BTreeMap::new(),
-            indexes: BTreeMap::new(),
-            snapshots: BTreeMap::new(),
-            group_snapshots: BTreeMap::new(),
-            temporary: Vec::new(),
-            quarantined: Vec::new(),
-            foreign: Vec::new(),
-            irregular: Vec::new(),
-            marker_len: None,
-            is_backup_copy: false,
-        };
+        let mut found = Self { lock, path: fs.root().to_path_buf(), ..Self::default() };
         for &dir in dirs {
             for file in list(fs, dir)? {
                 found.add(dir, file);
@@ -200,12 +184,9 @@ pub(crate) fn try_allocation(fs: &dyn Fs, len: u64) -> io::Result<()> {
 /// # Errors
 /// `Locked`, `Io`.
 pub(crate) fn lock(fs: &dyn Fs) -> Result<Box<dyn Any + Send + Sync>> {
-    fs.lock().map_err(|e| {
-        if e.kind() == ErrorKind::WouldBlock {
-            Error::Locked { path: fs.root().to_path_buf(), holder: fs.lock_holder() }
-        } else {
-            Error::io("lock", fs.root(), e)
-        }
+    fs.lock().map_err(|e| match e.kind() {
+        ErrorKind::WouldBlock => Error::Locked { path: fs.root().into(), holder: fs.lock_holder() },
+        _ => Error::io("lock", fs.root(), e),
     })
 }
 

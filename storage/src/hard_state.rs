@@ -21,36 +21,29 @@ pub struct HardState {
 }
 
 /// Why a change of the hard state was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HardStateError {
     /// The term would decrease.
+    #[error("the term is lower than the stored one")]
     TermRegressed,
     /// A vote that was already cast in this term would change.
+    #[error("a different vote is already stored for this term")]
     VoteChanged,
     /// The commit index would decrease.
+    #[error("the commit index is lower than the stored one")]
     CommitRegressed,
     /// The commit index would be after the last entry.
+    #[error("the commit index is after the last entry")]
     CommitBeyondEnd,
     /// The log [may have lost a vote](crate::DataLoss::Vote), so a new vote or a change of a
     /// [`Promise`](crate::Class::Promise) slot could contradict it.
+    #[error(
+        "the log may have lost a vote, because it was damaged or comes from a backup; replace this \
+         node with one that has a new id, or, only if the log has no replica, call \
+         acknowledge_loss or run `wal-tool acknowledge-loss`"
+    )]
     VoteMaybeLost,
-}
-
-impl HardStateError {
-    pub(crate) const fn cause(self) -> &'static str {
-        match self {
-            Self::TermRegressed => "the term is lower than the stored one",
-            Self::VoteChanged => "a different vote is already stored for this term",
-            Self::CommitRegressed => "the commit index is lower than the stored one",
-            Self::CommitBeyondEnd => "the commit index is after the last entry",
-            Self::VoteMaybeLost => {
-                "the log may have lost a vote, because it was damaged or comes from a backup; \
-                 replace this node with one that has a new id, or, only if the log has no replica, \
-                 call acknowledge_loss or run `wal-tool acknowledge-loss`"
-            }
-        }
-    }
 }
 
 impl HardState {
@@ -71,11 +64,7 @@ impl HardState {
     ///
     /// # Errors
     /// The first rule of Figure 2 that the change would break.
-    pub fn check_change(
-        &self,
-        next: &Self,
-        next_index: Index,
-    ) -> std::result::Result<(), HardStateError> {
+    pub fn check_change(&self, next: &Self, next_index: Index) -> Result<(), HardStateError> {
         if next.term < self.term {
             return Err(HardStateError::TermRegressed);
         }

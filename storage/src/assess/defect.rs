@@ -97,7 +97,7 @@ impl Defect {
         }
         match &self.scope {
             Scope::Batches(writers) if !writers.are_known() && finding.is_gap() => {
-                error.unattributed()
+                error.with_damage(|damage| damage.is_unattributed = true)
             }
             _ if reason == Reason::Entries => error.with_entries(finding.indexes),
             _ => error,

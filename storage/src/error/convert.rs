@@ -95,15 +95,11 @@ impl From<io::Error> for Error {
     /// Unwraps a hardlog error. Corruption is also recognized inside other wrappers. Any other
     /// error becomes [`Error::Io`] or [`Error::Full`], without a path.
     fn from(error: io::Error) -> Self {
-        let error = match error.downcast::<Self>() {
-            Ok(ours) => return ours,
-            Err(other) => other,
-        };
-        match Self::find_in(&error) {
+        error.downcast::<Self>().unwrap_or_else(|error| match Self::find_in(&error) {
             Some(Self::Corrupt(damage)) => Self::Corrupt(damage.clone()),
             Some(Self::Faulty { id }) => Self::Faulty { id: *id },
             _ => Self::io("", "", error),
-        }
+        })
     }
 }
 

@@ -153,7 +153,7 @@ pub enum Error {
         supported: String,
     },
     /// The change would violate Raft's rules for term, vote or commit index.
-    #[error("invalid hard state change: {}", .0.cause())]
+    #[error("invalid hard state change: {0}")]
     HardState(HardStateError),
     /// The batch is inconsistent with the log's contents. Nothing was written.
     #[error("invalid batch: {0}")]
@@ -244,7 +244,7 @@ impl Error {
     }
 
     /// Changes the details of corruption, and leaves any other error as it is.
-    fn with_damage(mut self, change: impl FnOnce(&mut Damage)) -> Self {
+    pub(crate) fn with_damage(mut self, change: impl FnOnce(&mut Damage)) -> Self {
         if let Self::Corrupt(damage) = &mut self {
             change(damage);
         }
@@ -259,16 +259,6 @@ impl Error {
     /// Records how the file differs from the expected segment.
     pub(crate) fn with_mismatch(self, how: &str) -> Self {
         self.with_damage(|damage| damage.mismatch = Some(how.to_owned()))
-    }
-
-    /// Records that peers cannot repair the directory.
-    pub(crate) fn needs_offline_repair(self) -> Self {
-        self.with_damage(|damage| damage.needs_offline_repair = true)
-    }
-
-    /// Records that the affected groups are unknown.
-    pub(crate) fn unattributed(self) -> Self {
-        self.with_damage(|damage| damage.is_unattributed = true)
     }
 
     /// Whether the error reports a missing file or directory.

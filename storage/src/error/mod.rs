@@ -334,12 +334,7 @@ impl std::fmt::Display for Damage {
 
 impl Damage {
     /// Damage that names no entries and no group.
-    pub(crate) const fn new(
-        file: PathBuf,
-        offset: u64,
-        reason: Reason,
-        evidence: Evidence,
-    ) -> Self {
+    pub(crate) fn new(file: PathBuf, offset: u64, reason: Reason, evidence: Evidence) -> Self {
         Self {
             file,
             offset,

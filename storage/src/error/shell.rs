@@ -1,6 +1,6 @@
 //! Formats names and stored text for a terminal, and quotes the words of suggested commands.
 
-use std::{ffi::OsStr, fmt::Write, path::Path};
+use std::{ffi::OsStr, path::Path};
 
 /// Returns whether a terminal shows `c` as text. It obeys control characters, and a few invisible
 /// ones that break a line or change its direction.
@@ -70,15 +70,11 @@ fn quote_unix(bytes: &[u8]) -> String {
         Some(text) => format!("'{}'", text.replace('\'', r"'\''")),
         // These bytes would not survive a terminal and a clipboard.
         None => {
-            let mut word = String::from("$'");
-            for byte in bytes {
-                if is_plain(byte) {
-                    word.push(char::from(*byte));
-                } else {
-                    write!(word, "\\{byte:03o}").expect("writing to a string cannot fail");
-                }
-            }
-            word + "'"
+            let escape = |byte: &u8| match is_plain(byte) {
+                true => char::from(*byte).to_string(),
+                false => format!("\\{byte:03o}"),
+            };
+            format!("$'{}'", bytes.iter().map(escape).collect::<String>())
         }
     }
 }

@@ -151,9 +151,10 @@ pub struct DirEntry {
 
 /// The state of a log's lock, determined without acquiring it. The string is the holder's
 /// description from `LOCK`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum LockState {
     /// The lock is not held.
+    #[default]
     Free,
     /// A running process holds the lock.
     Held(String),

@@ -148,7 +148,7 @@ impl DamagedLog {
         let ledger = &salvaged.group0().ledger;
         // Only a replica's first index can show that a log has never had an entry 0.
         if has_groups || depends_on_termless_id(ledger) || ledger.lacks_entry_zero() {
-            return Err(why.needs_offline_repair());
+            return Err(why.with_damage(|damage| damage.needs_offline_repair = true));
         }
         let salvaged = salvaged.readable()?;
         let newest = names.segments.keys().chain(names.indexes.keys()).max();
