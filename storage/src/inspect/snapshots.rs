@@ -31,7 +31,6 @@ pub(crate) fn check(
 ) {
     let is_log_known = report.groups.iter().any(|group| group.log.log_id.is_some());
     for (parts, file_len) in inventory.snapshot_files() {
-        let number = parts.group;
         let name = parts.file_name();
         let id = EntryId::new(parts.index, parts.term);
         let group = None;
@@ -40,96 +39,88 @@ pub(crate) fn check(
         let sound = false;
         let mut file = SnapshotReport { name, group, id, file_len, len, marked, sound };
         if inventory.segments.is_empty() || !is_log_known {
-            check_lone_file(access, &mut file, report);
+            access.check_lone_file(&mut file, report);
         } else {
-            check_file(access, number, &mut file, report);
+            access.check_file(parts.group, &mut file, report);
         }
         read(&file.name, file_len);
         report.snapshots.push(file);
     }
 }
 
-/// Verifies the checksums of a snapshot file whose directory has no readable segment. Nothing says
-/// which log it belongs to or whether it is needed, and it may be the only data that is left.
-fn check_lone_file(
-    SnapshotAccess { fs, quick, .. }: SnapshotAccess<'_>,
-    file: &mut SnapshotReport,
-    report: &mut VerifyReport,
-) {
-    let opened = SnapshotReader::open_in(fs, Dir::Snapshots, &file.name, None);
-    let checked = opened.and_then(|mut reader| {
-        file.id = reader.id();
-        file.len = Some(reader.len());
-        if quick { Ok(()) } else { reader.verify() }
-    });
-    file.sound = checked.is_ok();
-    match checked {
-        Ok(()) => {}
-        Err(Error::Corrupt(damage)) => {
-            let finding = Finding::warning(Code::W501, &damage.file, damage.reason);
-            report.findings.push(finding.at(damage.offset, 0));
-        }
-        Err(e) => {
-            report.troubles.push(ReadFailure::new(fs.file_path(Dir::Snapshots, &file.name), &e))
+impl SnapshotAccess<'_> {
+    /// Verifies the checksums of a snapshot file whose directory has no readable segment. Nothing says
+    /// which log it belongs to or whether it is needed, and it may be the only data that is left.
+    fn check_lone_file(self, file: &mut SnapshotReport, report: &mut VerifyReport) {
+        let path = self.fs.file_path(Dir::Snapshots, &file.name);
+        let opened = SnapshotReader::open_in(self.fs, Dir::Snapshots, &file.name, None);
+        let checked = opened.and_then(|mut reader| {
+            file.id = reader.id();
+            file.len = Some(reader.len());
+            if self.quick { Ok(()) } else { reader.verify() }
+        });
+        file.sound = checked.is_ok();
+        match checked {
+            Ok(()) => {}
+            Err(Error::Corrupt(damage)) => {
+                let finding = Finding::warning(Code::W501, &damage.file, damage.reason);
+                report.findings.push(finding.at(damage.offset, 0));
+            }
+            Err(e) => report.troubles.push(ReadFailure::new(path, &e)),
         }
     }
-}
 
-/// Reads a snapshot file of the group `number`, and completes its row.
-fn check_file(
-    SnapshotAccess { fs, codec, quick }: SnapshotAccess<'_>,
-    number: GroupNumber,
-    file: &mut SnapshotReport,
-    report: &mut VerifyReport,
-) {
-    let path = fs.file_path(Dir::Snapshots, &file.name);
-    let note = |detail| Finding::new(Code::W103, Severity::Note, &path, detail);
-    let Ok(at) = report.groups.binary_search_by_key(&number, |group| group.number) else {
-        let mut losses = report.findings.iter().filter(|it| it.is_gap() || it.is_lost_file());
-        let may_be_lost = losses.any(|finding| finding.numbers.is_empty());
-        let detail = match may_be_lost || report.log_with_lost_end(0).is_some() {
-            true => "its group was removed, or the damage destroyed the record of the group",
-            false => "its group was removed; the file will be deleted automatically",
+    /// Reads a snapshot file of the group `number`, and completes its row.
+    fn check_file(self, number: GroupNumber, file: &mut SnapshotReport, report: &mut VerifyReport) {
+        let path = self.fs.file_path(Dir::Snapshots, &file.name);
+        let note = |detail| Finding::new(Code::W103, Severity::Note, &path, detail);
+        let Ok(at) = report.groups.binary_search_by_key(&number, |group| group.number) else {
+            let mut losses = report.findings.iter().filter(|it| it.is_gap() || it.is_lost_file());
+            let may_be_lost = losses.any(|finding| finding.numbers.is_empty());
+            let detail = match may_be_lost || report.log_with_lost_end(0).is_some() {
+                true => "its group was removed, or the damage destroyed the record of the group",
+                false => "its group was removed; the file will be deleted automatically",
+            };
+            return report.findings.push(note(detail));
         };
-        return report.findings.push(note(detail));
-    };
-    let group = &report.groups[at];
-    let named = SnapshotName::new(number, file.id);
-    let marked = group.log.mark.map(|mark| SnapshotName::new(number, mark.id));
-    file.group = group.key;
-    file.marked = marked == Some(named);
-    let log_id = group.log.log_id.unwrap_or_default();
-    let checked = SnapshotReader::open(fs, log_id, &file.name).and_then(|mut reader| {
-        // The application opens the file by the id in the mark, which includes a tag.
-        if file.marked && group.log.mark.is_some_and(|mark| mark.id != reader.id()) {
-            return Err(Error::corrupt(&path, 0, Reason::Snapshot, Evidence::Marked));
+        let group = &report.groups[at];
+        let named = SnapshotName::new(number, file.id);
+        let marked = group.log.mark.map(|mark| SnapshotName::new(number, mark.id));
+        file.group = group.key;
+        file.marked = marked == Some(named);
+        let log_id = group.log.log_id.unwrap_or_default();
+        let checked = SnapshotReader::open(self.fs, log_id, &file.name).and_then(|mut reader| {
+            // The application opens the file by the id in the mark, which includes a tag.
+            if file.marked && group.log.mark.is_some_and(|mark| mark.id != reader.id()) {
+                return Err(Error::corrupt(&path, 0, Reason::Snapshot, Evidence::Marked));
+            }
+            file.id = reader.id();
+            file.len = Some(reader.len());
+            if !report.unauthenticated {
+                reader.unlock(self.codec)?;
+            } else if reader.encoding.mode() != Mode::Encrypted {
+                return Err(Error::corrupt(&path, 0, Reason::MixedModes, Evidence::WholeFile));
+            }
+            if self.quick { Ok(()) } else { reader.verify() }
+        });
+        file.sound = checked.is_ok();
+        match checked {
+            // The lost end may have marked it, so it is not obsolete.
+            Ok(()) if report.log_with_lost_end(number).is_some() => {}
+            Ok(()) if marked < Some(named) => {
+                let detail =
+                    "newer than the marked snapshot: its creation or installation did not finish";
+                report.findings.push(note(detail).for_group(number));
+            }
+            Ok(()) => {}
+            Err(Error::Corrupt(damage)) => {
+                let finding = damaged(&damage, file.len.is_some(), file.marked);
+                report.findings.push(finding.for_group(number));
+            }
+            // The file was deleted after the directory was listed.
+            Err(e) if e.is_not_found() && !file.marked => {}
+            Err(e) => report.troubles.push(ReadFailure::new(path, &e)),
         }
-        file.id = reader.id();
-        file.len = Some(reader.len());
-        if !report.unauthenticated {
-            reader.unlock(codec)?;
-        } else if reader.encoding().mode() != Mode::Encrypted {
-            return Err(Error::corrupt(&path, 0, Reason::MixedModes, Evidence::WholeFile));
-        }
-        if quick { Ok(()) } else { reader.verify() }
-    });
-    file.sound = checked.is_ok();
-    match checked {
-        // The lost end may have marked it, so it is not obsolete.
-        Ok(()) if report.log_with_lost_end(number).is_some() => {}
-        Ok(()) if marked < Some(named) => {
-            let detail =
-                "newer than the marked snapshot: its creation or installation did not finish";
-            report.findings.push(note(detail).for_group(number));
-        }
-        Ok(()) => {}
-        Err(Error::Corrupt(damage)) => {
-            let finding = damaged(&damage, file.len.is_some(), file.marked);
-            report.findings.push(finding.for_group(number));
-        }
-        // The file was deleted after the directory was listed.
-        Err(e) if e.is_not_found() && !file.marked => {}
-        Err(e) => report.troubles.push(ReadFailure::new(path, &e)),
     }
 }
 
@@ -139,11 +130,8 @@ fn damaged(damage: &Damage, has_trailer: bool, marked: bool) -> Finding {
         _ if !has_trailer && damage.offset > HEADER_LEN as u64 => Code::W503,
         _ => Code::W501,
     };
-    let (severity, requires) = if marked {
-        (Severity::Error, "requires")
-    } else {
-        (Severity::Warning, "does not require")
-    };
+    let severity = if marked { Severity::Error } else { Severity::Warning };
+    let requires = if marked { "requires" } else { "does not require" };
     let detail = format!("{}; the log {requires} this snapshot", damage.reason);
     Finding::new(code, severity, &damage.file, detail).at(damage.offset, 0)
 }

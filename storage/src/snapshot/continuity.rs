@@ -38,10 +38,6 @@ impl KnownId {
         let (Self::Stored(id) | Self::Covered(id)) = self;
         id
     }
-
-    const fn may_lack_tag(self) -> bool {
-        matches!(self, Self::Covered(EntryId { tag: 0, .. }))
-    }
 }
 
 /// What the tags of a log's entries mean.
@@ -107,7 +103,8 @@ impl Tags {
     }
 
     fn is_tag_omitted(self, a: KnownId, b: KnownId) -> bool {
-        self != Self::Leaders && (a.may_lack_tag() || b.may_lack_tag())
+        let may_lack_tag = |known| matches!(known, KnownId::Covered(EntryId { tag: 0, .. }));
+        self != Self::Leaders && (may_lack_tag(a) || may_lack_tag(b))
     }
 
     /// Compares the committed entry `id` with `next`, the log's first known id at or after its

@@ -38,6 +38,11 @@ const CACHED_MIN: usize = 64;
 /// Snapshot files and their lengths.
 pub(crate) type Listing = BTreeMap<SnapshotName, u64>;
 
+/// Returns the names of one group, oldest first.
+pub(super) fn names_of(all: &Listing, group: GroupNumber) -> Vec<SnapshotName> {
+    all.range(SnapshotName::all_of(group)).map(|(name, _)| *name).collect()
+}
+
 /// The `snapshots/` directory.
 #[derive(Debug)]
 pub(super) struct SnapshotFiles {
@@ -85,10 +90,7 @@ impl SnapshotFiles {
         let may_cache = self.is_owner && self.permit.run(|| Ok(())).is_ok();
         // Hold the lock while listing, so that a concurrent commit adds its name afterwards.
         let mut cached = self.cached();
-        let listing = match cached.take().filter(|_| may_cache) {
-            Some(listing) => listing,
-            None => self.list()?,
-        };
+        let listing = cached.take().filter(|_| may_cache).map_or_else(|| self.list(), Ok)?;
         let selected = select(&listing);
         *cached = (may_cache && listing.len() >= CACHED_MIN).then_some(listing);
         Ok(selected)
@@ -106,12 +108,9 @@ impl SnapshotFiles {
 
     /// Discards the names in memory if one of a group's files is gone.
     pub(super) fn check_group(&self, group: GroupNumber) {
-        let names = |all: &Listing| -> Vec<String> {
-            all.range(SnapshotName::all_of(group)).map(|(name, _)| name.file_name()).collect()
-        };
-        let names = self.cached().as_ref().map(names).unwrap_or_default();
-        let is_gone = |name: &String| {
-            let file = self.fs.open(Dir::Snapshots, name, Access::Read);
+        let names = self.cached().as_ref().map(|all| names_of(all, group)).unwrap_or_default();
+        let is_gone = |name: &SnapshotName| {
+            let file = self.fs.open(Dir::Snapshots, &name.file_name(), Access::Read);
             file.is_err_and(|e| e.kind() == ErrorKind::NotFound)
         };
         if names.iter().any(is_gone) {

@@ -22,6 +22,8 @@
 //! INVARIANT: the header and trailer determine the offset and length of every chunk. A reader can
 //! seek directly to any byte, and only compares a chunk's length field with the expected value.
 
+use std::path::Path;
+
 use byteorder::{ByteOrder, LittleEndian as LE};
 use crc32fast::Hasher;
 
@@ -31,6 +33,7 @@ use crate::{
         Context, ENCRYPTED, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, KEY_BLOCK_LEN,
         SUPPORTED_FEATURES, SnapshotPart,
     },
+    error::{Error, Evidence, Reason, Result},
 };
 
 /// The length of the file header.
@@ -104,17 +107,6 @@ pub(crate) struct SnapshotHeader {
     pub(crate) is_encrypted: bool,
 }
 
-/// The reason that a snapshot header cannot be used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SnapshotHeaderError {
-    /// The header is truncated, or its magic or CRC is wrong.
-    Damaged,
-    /// The CRC is valid, but a field is out of range.
-    Malformed,
-    /// Written by a newer version.
-    Newer { major: u16, minor: u16, incompat: u64 },
-}
-
 impl SnapshotHeader {
     /// Returns the associated data for one of this file's envelopes.
     pub(crate) fn context(&self, part: SnapshotPart) -> Context {
@@ -143,40 +135,38 @@ impl SnapshotHeader {
         LE::write_u16(&mut out[header_field::MINOR], MINOR);
         LE::write_u16(&mut out[header_field::CHECKSUM_KIND], CHECKSUM_CRC32);
         // Bytes 14..16 are zero. Bytes 16..40 are feature flags.
-        LE::write_u64(
-            &mut out[header_field::INCOMPAT],
-            if self.is_encrypted { ENCRYPTED } else { 0 },
-        );
+        let features = if self.is_encrypted { ENCRYPTED } else { 0 };
+        LE::write_u64(&mut out[header_field::INCOMPAT], features);
         out[header_field::LOG_ID].copy_from_slice(&self.log_id.0);
         let words = [self.id.index, self.id.term, self.id.tag, self.salt];
         LE::write_u64_into(&words, &mut out[header_field::ID_AND_SALT]);
-        LE::write_u32_into(
-            &[self.chunk_size, self.meta_len, self.meta_crc],
-            &mut out[header_field::CHUNK_SIZE_AND_META],
-        );
+        let lens = [self.chunk_size, self.meta_len, self.meta_crc];
+        LE::write_u32_into(&lens, &mut out[header_field::CHUNK_SIZE_AND_META]);
         let crc = crc32fast::hash(&out[..header_field::CRC.start]);
         LE::write_u32(&mut out[header_field::CRC], crc);
         (out, crc)
     }
 
-    /// Decodes the header at the start of a file, and returns it with its CRC.
-    pub(crate) fn decode(front: &[u8]) -> Result<(Self, u32), SnapshotHeaderError> {
-        let raw = front.get(..HEADER_LEN).ok_or(SnapshotHeaderError::Damaged)?;
-        let crc = LE::read_u32(&raw[header_field::CRC]);
-        if raw[header_field::MAGIC] != MAGIC
-            || crc != crc32fast::hash(&raw[..header_field::CRC.start])
-        {
-            return Err(SnapshotHeaderError::Damaged);
+    /// Decodes the header at the start of the file `path`, and returns it with its CRC.
+    ///
+    /// # Errors
+    /// `Corrupt`, `NewerFormat`.
+    pub(crate) fn decode(front: &[u8], path: &Path) -> Result<(Self, u32)> {
+        let damage = |reason| Error::corrupt(path, 0, reason, Evidence::WholeFile);
+        let raw = front.get(..HEADER_LEN).ok_or_else(|| damage(Reason::Snapshot))?;
+        let crc = crc32fast::hash(&raw[..header_field::CRC.start]);
+        if raw[header_field::MAGIC] != MAGIC || LE::read_u32(&raw[header_field::CRC]) != crc {
+            return Err(damage(Reason::Snapshot));
         }
         let major = LE::read_u16(&raw[header_field::MAJOR]);
         let minor = LE::read_u16(&raw[header_field::MINOR]);
         let features = LE::read_u64(&raw[header_field::INCOMPAT]);
         let incompat = features & !(ENCRYPTED & SUPPORTED_FEATURES);
-        if major != MAJOR
-            || incompat != 0
-            || LE::read_u16(&raw[header_field::CHECKSUM_KIND]) != CHECKSUM_CRC32
-        {
-            return Err(SnapshotHeaderError::Newer { major, minor, incompat });
+        let checksum_kind = LE::read_u16(&raw[header_field::CHECKSUM_KIND]);
+        if major != MAJOR || incompat != 0 || checksum_kind != CHECKSUM_CRC32 {
+            let found = format!("{major}.{minor}, features {incompat:#x}");
+            let supported = format!("{MAJOR}.{MINOR}");
+            return Err(Error::NewerFormat { path: path.into(), found, supported });
         }
         let mut log_id = LogId([0; 16]);
         log_id.0.copy_from_slice(&raw[header_field::LOG_ID]);
@@ -192,7 +182,7 @@ impl SnapshotHeader {
             && (meta_min..=meta_min + SNAPSHOT_META_MAX).contains(&(meta_len as usize))
             && index <= INDEX_MAX;
         if !is_valid {
-            return Err(SnapshotHeaderError::Malformed);
+            return Err(damage(Reason::Meaning));
         }
         let id = EntryId { index, term, tag };
         Ok((Self { log_id, id, salt, chunk_size, meta_len, meta_crc, is_encrypted }, crc))
@@ -239,12 +229,8 @@ impl Trailer {
     pub(crate) fn decode(raw: &[u8], header_crc: u32) -> Option<Self> {
         let raw = raw.get(..TRAILER_LEN)?;
         let crc = seeded(header_crc, &raw[..trailer_field::CRC.start]).finalize();
-        if raw[trailer_field::MAGIC] != TRAILER_MAGIC
-            || LE::read_u32(&raw[trailer_field::CRC]) != crc
-        {
-            return None;
-        }
-        Some(Self {
+        let has_magic = raw[trailer_field::MAGIC] == TRAILER_MAGIC;
+        (has_magic && LE::read_u32(&raw[trailer_field::CRC]) == crc).then(|| Self {
             chunk_count: LE::read_u64(&raw[trailer_field::CHUNK_COUNT]),
             byte_count: LE::read_u64(&raw[trailer_field::BYTE_COUNT]),
             payload_crc: LE::read_u32(&raw[trailer_field::PAYLOAD_CRC]),
@@ -288,7 +274,6 @@ pub(crate) struct FileLayout {
     chunk_overhead: u64,
     /// The total stored length of all chunks.
     byte_count: u64,
-    pub(crate) payload_len: u64,
     pub(crate) chunk_count: u64,
     pub(crate) file_len: u64,
 }
@@ -305,21 +290,12 @@ impl FileLayout {
         if (1..=chunk_overhead).contains(&(byte_count % chunk_size)) {
             return None;
         }
-        let payload_len = byte_count - chunk_count * chunk_overhead;
         let file_len = chunk_count
             .checked_mul(CHUNK_HEADER_LEN as u64)?
             .checked_add(byte_count)?
             .checked_add(base + (header.closing_len() + TRAILER_LEN) as u64)?;
         i64::try_from(file_len).ok()?;
-        let layout = Self {
-            base,
-            chunk_size,
-            chunk_overhead,
-            byte_count,
-            payload_len,
-            chunk_count,
-            file_len,
-        };
+        let layout = Self { base, chunk_size, chunk_overhead, byte_count, chunk_count, file_len };
         if let Some(last) = chunk_count.checked_sub(1) {
             let rest = (CHUNK_HEADER_LEN + header.closing_len() + TRAILER_LEN) as u64;
             debug_assert_eq!(
@@ -328,7 +304,7 @@ impl FileLayout {
                 "the chunks do not fill the file: {layout:?}"
             );
             debug_assert_eq!(
-                layout.locate(payload_len - 1).0,
+                layout.locate(layout.payload_len() - 1).0,
                 last,
                 "the payload does not end in the last chunk: {layout:?}"
             );
@@ -336,11 +312,12 @@ impl FileLayout {
         Some(layout)
     }
 
-    /// Returns the offset of chunk `number`, or of the trailer if `number` is past the last chunk.
+    pub(crate) const fn payload_len(&self) -> u64 {
+        self.byte_count - self.chunk_count * self.chunk_overhead
+    }
+
+    /// Returns the offset of chunk `number`, which must exist.
     pub(crate) fn chunk_offset(&self, number: u64) -> u64 {
-        if number >= self.chunk_count {
-            return self.file_len - TRAILER_LEN as u64;
-        }
         self.base + number * (self.chunk_size + CHUNK_HEADER_LEN as u64)
     }
 

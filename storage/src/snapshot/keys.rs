@@ -10,8 +10,7 @@ use crate::{
     directory,
     envelope::{Codec, Encoding, Mode},
     error::{Error, Result},
-    fs::Dir,
-    layout::{Classified, classify},
+    fs::{Dir, segment_id},
     segment::file::SegmentFile,
 };
 
@@ -31,12 +30,12 @@ impl SnapshotStore {
 
     /// Returns the codec for the snapshot that `reader` has opened at `path`.
     pub(super) fn codec_for_reading(&self, reader: &SnapshotReader, path: &Path) -> Result<Codec> {
-        if reader.encoding() == Encoding::Plain && self.settings.mode() == Mode::Plain {
+        if reader.encoding == Encoding::Plain && self.settings.mode() == Mode::Plain {
             return Ok(self.codec.clone().unwrap_or_default());
         }
         match self.directory_codec()? {
             Some(codec) => Ok(codec),
-            None => Codec::open(&self.settings, &reader.encoding(), self.log_id, path),
+            None => Codec::open(&self.settings, &reader.encoding, self.log_id, path),
         }
     }
 
@@ -47,19 +46,14 @@ impl SnapshotStore {
         }
         let fs = &*self.files.fs;
         let files = directory::list(fs, Dir::Root)?;
-        let mut kinds: Vec<_> = files.iter().map(|file| classify(Dir::Root, &file.name)).collect();
-        kinds.sort_unstable();
-        for kind in kinds.into_iter().rev() {
-            let Classified::Segment(id) = kind else { continue };
-            match SegmentFile::open(fs, id) {
-                Ok(SegmentFile { header, path, .. }) => {
-                    return Codec::open(&self.settings, &header.encoding, header.log_id, &path)
-                        .map(Some);
-                }
-                Err(Error::Corrupt(_)) => {}
-                Err(e) if e.is_not_found() => {}
-                Err(e) => return Err(e),
-            }
+        let mut ids: Vec<_> = files.iter().filter_map(|file| segment_id(&file.name)).collect();
+        ids.sort_unstable();
+        for id in ids.into_iter().rev() {
+            let SegmentFile { header, path, .. } = match SegmentFile::open(fs, id) {
+                Err(e) if e.is_not_found() || matches!(e, Error::Corrupt(_)) => continue,
+                segment => segment?,
+            };
+            return Codec::open(&self.settings, &header.encoding, header.log_id, &path).map(Some);
         }
         Ok(None)
     }

@@ -20,8 +20,8 @@ use twox_hash::XxHash3_64;
 use super::{
     SnapshotInfo, SnapshotOffer,
     format::{
-        CHUNK_HEADER_LEN, FileLayout, HEADER_LEN, MAJOR, MINOR, SnapshotHeader,
-        SnapshotHeaderError, TRAILER_LEN, Trailer, chunk_header, decode_closing, header_field,
+        CHUNK_HEADER_LEN, FileLayout, HEADER_LEN, SnapshotHeader, TRAILER_LEN, Trailer,
+        chunk_header, decode_closing, header_field,
     },
 };
 use crate::{
@@ -51,7 +51,8 @@ pub struct SnapshotReader {
     stored_meta: Bytes,
     /// The closing envelope. Empty if the file is not encrypted.
     closing: Bytes,
-    encoding: Encoding,
+    /// `Plain`, or `Encrypted` with the file's key block.
+    pub(crate) encoding: Encoding,
     /// `None` while the file is encrypted and has not been unlocked.
     plaintext: Option<Plaintext>,
     trailer: Trailer,
@@ -127,18 +128,9 @@ impl SnapshotReader {
     ) -> Result<Self> {
         let file_len = file.len().map_err(|e| Error::io("stat", &path, e))?;
         let read = |at, len| read_up_to(&*file, at, len).map_err(|e| Error::io("read", &path, e));
-        let damage = |offset, reason| damage(path.clone(), offset, reason);
+        let damage = |offset, reason| Error::corrupt(&path, offset, reason, Evidence::WholeFile);
 
-        let front = read(0, HEADER_LEN)?;
-        let (header, header_crc) = SnapshotHeader::decode(&front).map_err(|bad| match bad {
-            SnapshotHeaderError::Damaged => damage(0, Reason::Snapshot),
-            SnapshotHeaderError::Malformed => damage(0, Reason::Meaning),
-            SnapshotHeaderError::Newer { major, minor, incompat } => Error::NewerFormat {
-                path: path.clone(),
-                found: format!("{major}.{minor}, features {incompat:#x}"),
-                supported: format!("{MAJOR}.{MINOR}"),
-            },
-        })?;
+        let (header, header_crc) = SnapshotHeader::decode(&read(0, HEADER_LEN)?, &path)?;
         if log_id.is_some_and(|log_id| header.log_id != log_id) {
             return Err(damage(header_field::LOG_ID.start as u64, Reason::ForeignLog));
         }
@@ -161,13 +153,11 @@ impl SnapshotReader {
         let at = file_len.saturating_sub(tail_len as u64);
         let raw = read(at, tail_len)?;
         let (closing, raw) = raw.split_at_checked(header.closing_len()).unwrap_or_default();
-        let trailer = Trailer::decode(raw, header_crc);
-        let layout = trailer.and_then(|trailer| {
-            let layout = FileLayout::new(&header, trailer.byte_count)?;
-            (layout.file_len == file_len && layout.chunk_count == trailer.chunk_count)
-                .then_some(layout)
-        });
-        let (trailer, layout) = trailer.zip(layout).ok_or_else(|| damage(at, Reason::Snapshot))?;
+        let incomplete = || damage(at, Reason::Snapshot);
+        let trailer = Trailer::decode(raw, header_crc).ok_or_else(incomplete)?;
+        let layout = FileLayout::new(&header, trailer.byte_count)
+            .filter(|it| it.file_len == file_len && it.chunk_count == trailer.chunk_count)
+            .ok_or_else(incomplete)?;
         let stored_meta = Bytes::from(meta);
         let plaintext = (!header.is_encrypted).then(|| Plaintext {
             codec: Codec::default(),
@@ -191,11 +181,6 @@ impl SnapshotReader {
         })
     }
 
-    /// Returns `Plain`, or `Encrypted` with the file's key block.
-    pub(crate) const fn encoding(&self) -> Encoding {
-        self.encoding
-    }
-
     /// Checks that the file fits the directory's mode. If it is encrypted, also authenticates its
     /// metadata and length, and makes the payload readable.
     ///
@@ -203,8 +188,8 @@ impl SnapshotReader {
     /// `Corrupt`. The directory's data key is known to be right, so a failure means damage.
     pub(crate) fn unlock(&mut self, codec: &Codec) -> Result<()> {
         if self.header.is_encrypted != (codec.mode() == Mode::Encrypted) {
-            let offset = header_field::INCOMPAT.start as u64;
-            return Err(damage(self.path.clone(), offset, Reason::MixedModes));
+            let at = header_field::INCOMPAT.start as u64;
+            return Err(Error::corrupt(&self.path, at, Reason::MixedModes, Evidence::WholeFile));
         }
         if !self.header.is_encrypted {
             return Ok(());
@@ -239,7 +224,7 @@ impl SnapshotReader {
     /// Returns the payload length in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.layout.payload_len
+        self.layout.payload_len()
     }
 
     /// Returns whether the payload is empty.
@@ -291,7 +276,7 @@ impl SnapshotReader {
         }
         let (number, within) = self.layout.locate(position);
         if self.loaded != Some(number) {
-            self.load(number)?;
+            self.load_in_steps(number, usize::MAX, |_| {})?;
         }
         let (before, after) = self.header.chunk_margins();
         let range = CHUNK_HEADER_LEN + before + within..self.buf.len() - after;
@@ -310,7 +295,7 @@ impl SnapshotReader {
         file.update(&front);
         file.update(&self.stored_meta);
         for number in 0..self.layout.chunk_count {
-            let body = self.load(number)?;
+            let body = self.load_in_steps(number, usize::MAX, |_| {})?;
             file.update(&self.buf[..CHUNK_HEADER_LEN]);
             file.combine(&body);
             payload.combine(&body);
@@ -318,8 +303,7 @@ impl SnapshotReader {
         file.update(&self.closing);
         let sums = (payload.finalize(), file.finalize());
         if sums != (self.trailer.payload_crc, self.trailer.file_crc) {
-            let at = self.layout.chunk_offset(self.layout.chunk_count);
-            return Err(self.damage_at(at));
+            return Err(self.damage_at(self.layout.file_len - TRAILER_LEN as u64));
         }
         Ok(())
     }
@@ -340,18 +324,14 @@ impl SnapshotReader {
         }
     }
 
-    /// Reads chunk `number` into `buf` and verifies it, then decrypts it if the file has been
-    /// unlocked. Returns the hasher of its stored bytes.
-    fn load(&mut self, number: u64) -> Result<Hasher> {
-        self.load_in_steps(number, usize::MAX, |_| {})
-    }
-
     pub(crate) const fn chunk_count(&self) -> u64 {
         self.layout.chunk_count
     }
 
-    /// Like [`Self::load`], but reads at most `step_len` bytes at once, and passes the length of
-    /// each read to `after_step`.
+    /// Reads chunk `number` into `buf` and verifies it, then decrypts it if the file has been
+    /// unlocked. Returns the hasher of its stored bytes.
+    ///
+    /// Reads at most `step_len` bytes at once, and passes the length of each read to `after_step`.
     pub(crate) fn load_in_steps(
         &mut self,
         number: u64,
@@ -387,7 +367,7 @@ impl SnapshotReader {
     }
 
     fn damage_at(&self, offset: u64) -> Error {
-        damage(self.path.clone(), offset, Reason::Snapshot)
+        Error::corrupt(&self.path, offset, Reason::Snapshot, Evidence::WholeFile)
     }
 }
 
@@ -421,8 +401,4 @@ impl Seek for SnapshotReader {
         self.position = target.ok_or(io::ErrorKind::InvalidInput)?;
         Ok(self.position)
     }
-}
-
-pub(super) fn damage(file: PathBuf, offset: u64, reason: Reason) -> Error {
-    Error::corrupt(file, offset, reason, Evidence::WholeFile)
 }

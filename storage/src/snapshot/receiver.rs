@@ -37,15 +37,11 @@ pub struct SnapshotOffer {
 ///
 /// Dropping the receiver without calling `commit` deletes the partial file.
 pub struct SnapshotReceiver {
-    writer: SnapshotWriter,
-    offer: SnapshotOffer,
+    pub(super) writer: SnapshotWriter,
+    pub(super) offer: SnapshotOffer,
 }
 
 impl SnapshotReceiver {
-    pub(super) fn new(writer: SnapshotWriter, offer: SnapshotOffer) -> Self {
-        Self { writer, offer }
-    }
-
     /// Returns the offer that started this transfer.
     #[must_use]
     pub fn offer(&self) -> &SnapshotOffer {
@@ -107,12 +103,10 @@ impl SnapshotReceiver {
             return Err(Error::Invalid(InvalidBatch::SnapshotLen { len, total }));
         }
         let found = self.writer.payload_crc();
-        match self.offer.crc {
-            Some(expected) if expected != found => {
-                Err(Error::Invalid(InvalidBatch::SnapshotCrc { found, expected }))
-            }
-            _ => self.writer.commit(),
+        if let Some(expected) = self.offer.crc.filter(|expected| *expected != found) {
+            return Err(Error::Invalid(InvalidBatch::SnapshotCrc { found, expected }));
         }
+        self.writer.commit()
     }
 }
 

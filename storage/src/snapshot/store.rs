@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{
     Base, LogStart, SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotReceiver, SnapshotWriter,
-    files::{Listing, SnapshotFiles},
+    files::{Listing, SnapshotFiles, names_of},
     format,
     space::{Owner, Reserve},
 };
@@ -94,9 +94,6 @@ impl SnapshotStore {
     #[must_use]
     #[doc(hidden)]
     pub fn of_group(&self, group: u32) -> Self {
-        if group == 0 {
-            return self.clone();
-        }
         Self { log_id: self.log_id.of_group(group), group, ..self.clone() }
     }
 
@@ -122,7 +119,7 @@ impl SnapshotStore {
     pub fn receive(&self, offer: SnapshotOffer) -> Result<SnapshotReceiver> {
         let mut writer = self.begin(offer.id, &offer.meta)?;
         writer.allocate(offer.len)?;
-        Ok(SnapshotReceiver::new(writer, offer))
+        Ok(SnapshotReceiver { writer, offer })
     }
 
     /// Opens the snapshot `id` and verifies its header, metadata and trailer. Each chunk is
@@ -213,40 +210,8 @@ impl SnapshotStore {
         id_at: impl Fn(Index) -> Option<EntryId>,
     ) -> Result<SnapshotInfo> {
         let log = LogStart { first: log_first, marked: Some(marked), id_at };
-        match self.first_intact(marked, &log)? {
-            Choice::Snapshot(info) => Ok(info),
-            Choice::Empty(marked_error) => Err(marked_error),
-        }
-    }
-
-    /// Like [`Self::usable_matching`], but also accepts the empty state. Returns `None` if the log
-    /// has been trimmed without a mark. This is meant for `hardlog-raft`.
-    ///
-    /// # Errors
-    /// As for [`Self::usable`].
-    #[doc(hidden)]
-    pub fn choose_base(
-        &self,
-        log: &LogStart<impl Fn(Index) -> Option<EntryId>>,
-    ) -> Result<Option<Base>> {
-        let Some(marked) = log.marked else { return Ok(log.bases(&[]).pop()) };
-        Ok(Some(match self.first_intact(marked, log)? {
-            Choice::Snapshot(info) => Base::Snapshot(info.id),
-            Choice::Empty(error) => {
-                tracing::warn!(%error, "the snapshot is corrupt; replaying the whole log instead");
-                Base::Empty
-            }
-        }))
-    }
-
-    /// Verifies the `marked` snapshot and then the older bases of `log`, until one is intact.
-    fn first_intact(
-        &self,
-        marked: EntryId,
-        log: &LogStart<impl Fn(Index) -> Option<EntryId>>,
-    ) -> Result<Choice> {
         let marked_error = match self.verify_with_retries(marked) {
-            Ok(info) => return Ok(Choice::Snapshot(info)),
+            Ok(info) => return Ok(info),
             Err(e) if e.is_not_found() => {
                 let path = self.path(self.name(marked));
                 Error::corrupt(path, 0, Reason::MissingSnapshot, Evidence::Marked)
@@ -261,18 +226,34 @@ impl SnapshotStore {
         let by_index = LogStart { first: log.first, marked: log.marked, id_at: |_| None };
         let names = self.listing()?.into_keys().filter(|name| name.index != marked.index);
         let files: Vec<_> = names.map(|name| EntryId::new(name.index, name.term)).collect();
-        for name in by_index.bases(&files).into_iter().filter_map(Base::id).map(|id| self.name(id))
-        {
-            match self.open_named(name).and_then(SnapshotReader::verified_info) {
-                Ok(info) if log.follows(info.id) => return Ok(Choice::Snapshot(info)),
+        for id in by_index.bases(&files).into_iter().filter_map(Base::id) {
+            match self.open_named(self.name(id)).and_then(SnapshotReader::verified_info) {
+                Ok(info) if log.follows(info.id) => return Ok(info),
                 // This file may be usable, so the caller must not conclude that all are lost.
                 Err(e @ Error::Io { .. }) if !e.shows_loss() => return Err(e),
                 Ok(_) | Err(_) => {}
             }
         }
-        match marked_error {
-            Error::Corrupt(_) if log.bases(&[]) == [Base::Empty] => Ok(Choice::Empty(marked_error)),
-            _ => Err(marked_error),
+        Err(marked_error)
+    }
+
+    /// Like [`Self::usable_matching`], but also accepts the empty state. Returns `None` if the log
+    /// has been trimmed without a mark. This is meant for `hardlog-raft`.
+    ///
+    /// # Errors
+    /// As for [`Self::usable`].
+    #[doc(hidden)]
+    pub fn choose_base(
+        &self,
+        log: &LogStart<impl Fn(Index) -> Option<EntryId>>,
+    ) -> Result<Option<Base>> {
+        let Some(marked) = log.marked else { return Ok(log.bases(&[]).pop()) };
+        match self.usable_matching(marked, log.first, &log.id_at) {
+            Err(error @ Error::Corrupt(_)) if log.bases(&[]) == [Base::Empty] => {
+                tracing::warn!(%error, "the snapshot is corrupt; replaying the whole log instead");
+                Ok(Some(Base::Empty))
+            }
+            usable => Ok(Some(Base::Snapshot(usable?.id))),
         }
     }
 
@@ -365,8 +346,7 @@ impl SnapshotStore {
             self.files.check_group(group);
         }
         let select = |all: &Listing, group, marked: Option<EntryId>| {
-            let mut names: Vec<_> =
-                all.range(SnapshotName::all_of(group)).map(|(n, _)| *n).collect();
+            let mut names = names_of(all, group);
             // `marked` is `None` if the group was removed. None of its snapshots is kept then.
             if let Some(marked) = marked {
                 let older = names.partition_point(|name| *name < SnapshotName::new(group, marked));
@@ -427,11 +407,4 @@ impl SnapshotStore {
     pub(super) fn path(&self, name: SnapshotName) -> PathBuf {
         self.files.path(&name.file_name())
     }
-}
-
-/// The newest intact base of a log that has a snapshot mark.
-enum Choice {
-    Snapshot(SnapshotInfo),
-    /// The whole log can be replayed. The error is that of the marked snapshot.
-    Empty(Error),
 }

@@ -68,7 +68,7 @@ pub struct SnapshotWriter {
     payload_len: u64,
     /// Hashes the stored bytes of the chunks written so far.
     stored_hasher: Hasher,
-    /// Hashes their payload, which differs from the stored bytes if the file is encrypted.
+    /// Hashes their payload if the file is encrypted. Otherwise that is the stored bytes.
     payload_hasher: Hasher,
     file_hasher: Hasher,
     /// The message of the first write error.
@@ -83,9 +83,7 @@ impl SnapshotWriter {
             return Err(Error::Invalid(InvalidBatch::IndexSpace));
         }
         if meta.len() > SNAPSHOT_META_MAX {
-            let len = meta.len() as u64;
-            let max = SNAPSHOT_META_MAX as u64;
-            return Err(Error::TooLarge { len, max });
+            return Err(Error::TooLarge { len: meta.len() as u64, max: SNAPSHOT_META_MAX as u64 });
         }
         let codec = store.codec_for_writing()?;
         let (header, meta) = Self::header_and_meta(&store, &codec, id, meta)?;
@@ -161,14 +159,11 @@ impl SnapshotWriter {
         let chunk_count = len.div_ceil(u64::from(self.header.chunk_size) - margins);
         let stored_len = len.saturating_add(chunk_count.saturating_mul(margins));
         let len = FileLayout::new(&self.header, stored_len).map_or(len, |layout| layout.file_len);
-        let allocated = self.claim.run(
-            len,
-            || self.file.allocate(len),
-            || {
-                self.has_repeated = true;
-                Some((&*self.file, len))
-            },
-        );
+        let keep = || {
+            self.has_repeated = true;
+            Some((&*self.file, len))
+        };
+        let allocated = self.claim.run(len, || self.file.allocate(len), keep);
         allocated.map_err(|e| Error::io("receive a snapshot into", self.path(), e))
     }
 
@@ -192,7 +187,8 @@ impl SnapshotWriter {
 
     /// Returns the CRC-32 of the payload written so far.
     pub(super) fn payload_crc(&self) -> u32 {
-        let mut crc = self.payload_hasher.clone();
+        let crc = if self.header.is_encrypted { &self.payload_hasher } else { &self.stored_hasher };
+        let mut crc = crc.clone();
         crc.update(self.buffered());
         crc.finalize()
     }
@@ -226,15 +222,10 @@ impl SnapshotWriter {
         };
         let raw = trailer.encode(self.header_crc);
         self.append(&raw).map_err(|e| Error::io("write", &path, e))?;
-        assert_eq!(
-            FileLayout::new(&self.header, self.stored_len).map(|layout| (
-                layout.file_len,
-                layout.chunk_count,
-                layout.payload_len
-            )),
-            Some((self.offset, self.chunk_count, self.payload_len)),
-            "a reader would find the snapshot incomplete"
-        );
+        let layout = FileLayout::new(&self.header, self.stored_len);
+        let expected = layout.map(|it| (it.file_len, it.chunk_count, it.payload_len()));
+        let written = (self.offset, self.chunk_count, self.payload_len);
+        assert_eq!(expected, Some(written), "a reader would find the snapshot incomplete");
         let files = &self.store.files;
         let name = self.store.name(self.id());
         if self.has_repeated {
@@ -251,9 +242,8 @@ impl SnapshotWriter {
             self.read_back()?;
         }
         let path = self.store.path(name);
-        files
-            .rename(&self.unfinished, name, self.offset, &mut self.claim)
-            .map_err(|e| Error::io("rename", &path, e))?;
+        let renamed = files.rename(&self.unfinished, name, self.offset, &mut self.claim);
+        renamed.map_err(|e| Error::io("rename", &path, e))?;
         self.renamed = true;
         // DURABILITY: the rename must be durable before the caller writes the mark to the log.
         if !self.store.omitted_sync.is(SyncPoint::SnapshotName) {
@@ -322,9 +312,6 @@ impl SnapshotWriter {
         self.file_hasher.update(&header);
         self.file_hasher.combine(&body);
         self.stored_hasher.combine(&body);
-        if !self.header.is_encrypted {
-            self.payload_hasher.combine(&body);
-        }
         self.stored_len += len as u64;
         self.chunk_count += 1;
         let chunk = std::mem::take(&mut self.buf);

@@ -197,7 +197,7 @@ fn forged_headers_are_rejected_before_allocation() {
 #[test]
 fn hostile_trailers_are_refused_by_arithmetic_that_cannot_overflow() {
     let (fs, store, file) = small();
-    let (_, header_crc) = format::SnapshotHeader::decode(&file).unwrap();
+    let (_, header_crc) = format::SnapshotHeader::decode(&file, "file".as_ref()).unwrap();
     let trailer = file.len() - TRAILER_LEN;
     for byte_count in [0, CHUNK as u64, u64::MAX, u64::MAX - 4096, i64::MAX as u64] {
         for chunk_count in [0, 1, 2, u64::MAX] {
@@ -213,7 +213,7 @@ fn hostile_trailers_are_refused_by_arithmetic_that_cannot_overflow() {
 #[test]
 fn wrong_trailer_count_fails_open_and_wrong_crc_fails_verify() {
     let (fs, store, file) = small();
-    let (_, header_crc) = format::SnapshotHeader::decode(&file).unwrap();
+    let (_, header_crc) = format::SnapshotHeader::decode(&file, "file".as_ref()).unwrap();
     let at = file.len() - TRAILER_LEN;
     let good = format::Trailer::decode(&file[at..], header_crc).unwrap();
     let put = |trailer: format::Trailer| {

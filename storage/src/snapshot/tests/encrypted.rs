@@ -34,7 +34,7 @@ struct Parts {
 
 impl Parts {
     fn of(file: &[u8]) -> Self {
-        let (header, _) = SnapshotHeader::decode(file).unwrap();
+        let (header, _) = SnapshotHeader::decode(file, "file".as_ref()).unwrap();
         let (meta, rest) =
             file[HEADER_LEN..file.len() - TRAILER_LEN].split_at(header.meta_len as usize);
         let (chunks, closing) = rest.split_at(rest.len() - header.closing_len());
