@@ -25,7 +25,7 @@ pub use crate::{
             dump_live, follow,
         },
         envelopes::check_keys,
-        hex::{Field, FieldValidity, hex},
+        hex::{Field, hex},
         live_entries::all_logs::{AllLogs, LogItem, OrderedLogs},
         single_file::SingleSegmentFs,
         stats::{Count, Stats, stats},

@@ -19,12 +19,12 @@ use crate::{
     batch::PAGE,
     envelope::{ENCRYPTED, KEY_BLOCK_LEN},
     error::{Error, Result, unless_lost},
-    fs::{Access, Dir, File, Fs, read_full},
+    fs::{Access, Dir, File, Fs},
     layout::{SegmentId, segment_name},
     segment::{
         file::SegmentFile,
         header::{BATCHES_OFFSET, HEADER_LEN, SEGMENT_MAGIC},
-        segment_path,
+        read_up_to, segment_path,
         walk::{WalkChecks, WalkEvent},
     },
 };
@@ -32,25 +32,8 @@ use crate::{
 /// The description of a salt.
 const SALT: &str = "never shown: the checksums are seeded with it";
 
-/// Whether a field is valid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FieldValidity {
-    /// The field is valid.
-    Yes,
-    /// The field is invalid.
-    No,
-    /// The field cannot be validated in isolation.
-    Unknown,
-}
-
-impl FieldValidity {
-    const fn from_valid(is_valid: bool) -> Self {
-        if is_valid { Self::Yes } else { Self::No }
-    }
-}
-
 /// One annotated field.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Field {
     /// The offset of the field in the file.
     pub offset: u64,
@@ -62,15 +45,13 @@ pub struct Field {
     pub name: String,
     /// The decoded value or an explanation.
     pub says: String,
-    /// Whether the field is valid.
-    pub good: FieldValidity,
+    /// Whether the field is valid, or `None` if it cannot be validated in isolation.
+    pub good: Option<bool>,
 }
 
 impl Field {
     fn title(offset: u64, name: impl Into<String>) -> Self {
-        let bytes = Vec::new();
-        let says = String::new();
-        Self { offset, len: 0, bytes, name: name.into(), says, good: FieldValidity::Unknown }
+        Self { offset, name: name.into(), ..Self::default() }
     }
 }
 
@@ -81,13 +62,10 @@ impl Field {
 /// `Io`. Damage is not an error; it is shown in the fields.
 pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<Field>> {
     let path = segment_path(fs, segment);
-    let io = |op| {
-        let path = path.clone();
-        move |e| Error::io(op, path, e)
-    };
+    let io = |op, e| Error::io(op, &path, e);
     let name = segment_name(segment);
-    let file = fs.open(Dir::Root, &name, Access::Read).map_err(io("open"))?;
-    let front = read_front(&*file).map_err(io("read"))?;
+    let file = fs.open(Dir::Root, &name, Access::Read).map_err(|e| io("open", e))?;
+    let front = read_front(&*file).map_err(|e| io("read", e))?;
     let Some(offset) = offset.filter(|offset| *offset >= BATCHES_OFFSET) else {
         return Ok([header(&front, 0), header(second_copy(&front), PAGE)].concat());
     };
@@ -97,7 +75,7 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
     };
     let Some(found) = found else {
         // Batch checksums cannot be computed without the salt from the segment header.
-        return batch::fields(&*file, None, offset).map_err(io("read"));
+        return batch::fields(&*file, None, offset).map_err(|e| io("read", e));
     };
     let mut at = offset & !7;
     found.walk(None, WalkChecks::Thorough, |event| {
@@ -110,20 +88,20 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
         }
         ControlFlow::Continue(())
     })?;
-    batch::fields(&*found.file, Some(found.read_context(None)), at).map_err(io("read"))
+    batch::fields(&*found.file, Some(found.read_context(None)), at).map_err(|e| io("read", e))
 }
 
 /// Annotates one copy of the segment header.
 fn header(copy: &[u8], base: u64) -> Vec<Field> {
-    let mut at = FieldCollector { bytes: copy, offset: base, out: Vec::new() };
+    let mut at = FieldCollector { bytes: copy, offset: base, ..FieldCollector::default() };
     at.out.push(Field::title(base, format!("segment header, copy {}", base / PAGE + 1)));
     let computed = copy.get(..HEADER_LEN).map(|copy| crc32fast::hash(&copy[..128]));
-    at.raw(8, "magic", FieldValidity::from_valid(copy.starts_with(&SEGMENT_MAGIC)));
+    at.push(8, "magic", "", Some(copy.starts_with(&SEGMENT_MAGIC)));
     at.numbers(2, &["format major", "format minor", "checksum id", "reserved"]);
     at.number(8, "features, compatible");
     let incompatible = at.number(8, "features, incompatible");
     at.number(8, "features, read-only");
-    at.raw(16, "log id", FieldValidity::Unknown);
+    at.raw(16, "log id");
     at.number(8, "segment id");
     at.secret(8, "salt", SALT);
     at.numbers(8, &["created, ns since 1970", "batch_max", "predecessor: segment id"]);
@@ -134,7 +112,11 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     at.crc("CRC of bytes 0..128", computed);
     at.number(4, "reserved");
     if incompatible & ENCRYPTED != 0 {
-        key_block(&mut at);
+        let computed = at.bytes.get(..KEY_BLOCK_LEN - 4).map(crc32fast::hash);
+        at.raw(8, "master key id");
+        // The nonce, the encrypted key and the authentication tag.
+        at.secret(KEY_BLOCK_LEN - 8 - 4, "wrapped data key", "never shown");
+        at.crc("CRC of the key block", computed);
     }
     let is_secret = |field: &&Field| field.name.ends_with("salt") || field.name.ends_with("key");
     for field in at.out.iter().filter(is_secret) {
@@ -143,59 +125,57 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     at.out
 }
 
-fn key_block(at: &mut FieldCollector<'_>) {
-    let computed = at.bytes.get(..KEY_BLOCK_LEN - 4).map(crc32fast::hash);
-    at.raw(8, "master key id", FieldValidity::Unknown);
-    // The nonce, the encrypted key and the authentication tag.
-    at.secret(KEY_BLOCK_LEN - 8 - 4, "wrapped data key", "never shown");
-    at.crc("CRC of the key block", computed);
-}
-
 /// Consumes fields from the front of a byte slice and collects their annotations.
+#[derive(Default)]
 struct FieldCollector<'a> {
     bytes: &'a [u8],
     offset: u64,
     out: Vec<Field>,
+    /// The bodies that the sections so far have declared.
+    bodies: Vec<DeclaredBody>,
 }
 
-impl<'a> FieldCollector<'a> {
-    /// Decodes the integer of `len` bytes that starts `skip` bytes ahead, or 0 if it is cut off.
+/// A payload or slot value declared by a section.
+struct DeclaredBody {
+    name: String,
+    len: u64,
+    crc: u64,
+}
+
+impl FieldCollector<'_> {
+    /// Decodes the little-endian integer of at most 8 bytes that starts `skip` bytes ahead, or 0 if
+    /// it is cut off.
     fn peek(&self, skip: usize, len: usize) -> u64 {
-        read_le(self.bytes.get(skip..skip + len).unwrap_or_default())
+        let bytes = self.bytes.get(skip..skip + len).unwrap_or_default();
+        bytes.iter().rev().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
     }
 
-    fn take(&mut self, len: usize) -> &'a [u8] {
-        let (front, rest) = self.bytes.split_at(len.min(self.bytes.len()));
-        self.bytes = rest;
-        self.offset += front.len() as u64;
-        front
-    }
-
-    fn push(
-        &mut self,
-        len: usize,
-        name: &str,
-        describe: impl FnOnce(&[u8]) -> (String, FieldValidity),
-    ) {
+    /// Adds a field. `says` and `good` apply only if all of its bytes are there.
+    fn push(&mut self, len: usize, name: &str, says: &str, good: Option<bool>) {
         let offset = self.offset;
-        let bytes = self.take(len);
-        let (says, good) = if bytes.len() < len {
-            ("cut off".to_owned(), FieldValidity::No)
-        } else {
-            describe(bytes)
-        };
+        let (bytes, rest) = self.bytes.split_at(len.min(self.bytes.len()));
+        self.bytes = rest;
+        self.offset += bytes.len() as u64;
+        let (says, good) = if bytes.len() < len { ("cut off", Some(false)) } else { (says, good) };
         let shown = bytes.get(..16).unwrap_or(bytes).to_vec();
-        let name = name.to_owned();
+        let (name, says) = (name.to_owned(), says.to_owned());
         self.out.push(Field { offset, len: bytes.len() as u64, bytes: shown, name, says, good });
     }
 
-    /// Adds a field without a decoded value.
-    fn raw(&mut self, len: usize, name: &str, good: FieldValidity) {
-        self.push(len, name, |_| (String::new(), good));
+    /// Adds a field that is neither decoded nor validated.
+    fn raw(&mut self, len: usize, name: &str) {
+        self.push(len, name, "", None);
+    }
+
+    /// Adds the remaining bytes, if there are any.
+    fn rest(&mut self, name: &str) {
+        if !self.bytes.is_empty() {
+            self.raw(self.bytes.len(), name);
+        }
     }
 
     fn secret(&mut self, len: usize, name: &str, says: &str) {
-        self.push(len, name, |_| (says.to_owned(), FieldValidity::Unknown));
+        self.push(len, name, says, None);
         if let Some(field) = self.out.last_mut() {
             field.bytes.clear();
         }
@@ -203,7 +183,7 @@ impl<'a> FieldCollector<'a> {
 
     fn number(&mut self, len: usize, name: &str) -> u64 {
         let value = self.peek(0, len);
-        self.push(len, name, |_| (value.to_string(), FieldValidity::Unknown));
+        self.push(len, name, &value.to_string(), None);
         value
     }
 
@@ -215,56 +195,43 @@ impl<'a> FieldCollector<'a> {
     }
 
     fn file_offset(&mut self, name: &str) {
-        self.push(8, name, |bytes| (format!("{:#x}", read_le(bytes)), FieldValidity::Unknown));
+        self.push(8, name, &format!("{:#x}", self.peek(0, 8)), None);
     }
 
     /// Adds a CRC of bytes that are stored elsewhere, and returns it.
     fn declared_crc(&mut self, name: &str) -> u64 {
         let crc = self.peek(0, 4);
-        self.push(4, name, |_| (format!("{crc:08x}"), FieldValidity::Unknown));
+        self.push(4, name, &format!("{crc:08x}"), None);
         crc
     }
 
     /// Adds a stored checksum and compares it with `computed`, if available.
     fn crc(&mut self, name: &str, computed: Option<u32>) {
-        self.push(4, name, |stored| match (read_le(stored), computed) {
-            (stored, Some(computed)) => compare_crc(stored, computed),
-            (stored, None) => {
-                (format!("stored {stored:08x}, cannot be computed"), FieldValidity::Unknown)
-            }
-        });
+        let stored = self.peek(0, 4);
+        match computed {
+            Some(computed) => self.compare_crc(4, name, stored, computed),
+            None => self.push(4, name, &format!("stored {stored:08x}, cannot be computed"), None),
+        }
     }
-}
 
-/// Describes a stored CRC and the one that was computed.
-fn compare_crc(stored: u64, computed: u32) -> (String, FieldValidity) {
-    let good = FieldValidity::from_valid(stored == u64::from(computed));
-    (format!("stored {stored:08x} computed {computed:08x}"), good)
-}
+    /// Adds bytes whose `crc` was declared earlier, and compares them with it.
+    fn body(&mut self, len: usize, name: &str, crc: u64) {
+        let computed = crc32fast::hash(self.bytes.get(..len).unwrap_or_default());
+        self.compare_crc(len, name, crc, computed);
+    }
 
-/// Decodes a little-endian integer of at most 8 bytes.
-fn read_le(bytes: &[u8]) -> u64 {
-    bytes.iter().rev().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+    fn compare_crc(&mut self, len: usize, name: &str, stored: u64, computed: u32) {
+        let says = format!("stored {stored:08x} computed {computed:08x}");
+        self.push(len, name, &says, Some(stored == u64::from(computed)));
+    }
 }
 
 /// Reads the pages with the two copies of a segment's header, as far as the file has them.
 pub(crate) fn read_front(file: &dyn File) -> std::io::Result<Vec<u8>> {
-    let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize")];
-    let len = read_full(file, &mut front, 0)?;
-    front.truncate(len);
-    Ok(front)
+    read_up_to(file, 0, usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize"))
 }
 
 /// Returns the second page of `front`.
 pub(super) fn second_copy(front: &[u8]) -> &[u8] {
     front.get(usize::try_from(PAGE).expect("a page fits in usize")..).unwrap_or_default()
-}
-
-/// Reads up to `len` bytes at `offset`, stopping at the end of the file.
-fn read(file: &dyn File, offset: u64, len: usize) -> std::io::Result<Vec<u8>> {
-    let available = file.len()?.saturating_sub(offset);
-    let mut bytes = vec![0; usize::try_from(available).unwrap_or(usize::MAX).min(len)];
-    let got = read_full(file, &mut bytes, offset)?;
-    bytes.truncate(got);
-    Ok(bytes)
 }

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 use hardlog::{
     inspect,
-    internal::{self, Field, FieldValidity},
+    internal::{self, Field},
 };
 use serde_json::{Value, json};
 
@@ -53,7 +53,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         return Err(Failure::Usage(format!("there is no segment {segment} in {dir}")));
     }
     let fields = internal::hex(source.fs(), segment, offset)?;
-    let bad = fields.iter().any(|field| field.good == FieldValidity::No);
+    let bad = fields.iter().any(|field| field.good == Some(false));
     let code = if bad { DAMAGED } else { CLEAN };
     if out.human() {
         human(&fields, out)?;
@@ -72,18 +72,13 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
 }
 
 fn object(field: &Field) -> Value {
-    let good = match field.good {
-        FieldValidity::Yes => Some(true),
-        FieldValidity::No => Some(false),
-        FieldValidity::Unknown => None,
-    };
     json!({
         "offset": field.offset,
         "len": field.len,
         "bytes": hex::encode(&field.bytes),
         "name": field.name,
         "says": field.says,
-        "good": good,
+        "good": field.good,
     })
 }
 
@@ -95,7 +90,7 @@ fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
     for field in fields {
         if field.len == 0 {
             let title = out.styled(Style::Strong, &field.name);
-            let symbol = if field.good == FieldValidity::No { "✘ " } else { "" };
+            let symbol = if field.good == Some(false) { "✘ " } else { "" };
             out.line(&format!("{:#08x}  {title}  {symbol}{}", field.offset, field.says))?;
             continue;
         }
@@ -107,9 +102,9 @@ fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
         let placeholder = ["··"; ROW].join(" ");
         let first = rows.next().unwrap_or(placeholder);
         let symbol = match field.good {
-            FieldValidity::Yes => out.styled(Style::Good, " ✔"),
-            FieldValidity::No => out.styled(Style::Bad, " ✘"),
-            FieldValidity::Unknown => String::new(),
+            Some(true) => out.styled(Style::Good, " ✔"),
+            Some(false) => out.styled(Style::Bad, " ✘"),
+            None => String::new(),
         };
         let offset = out.styled(Style::Quiet, &format!("{:#08x}", field.offset));
         let mut message = format!("{}{symbol}", field.says);

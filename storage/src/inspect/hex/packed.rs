@@ -1,6 +1,6 @@
 //! Annotates the content of a Packed section, and the blocks that it describes.
 
-use super::{Field, FieldCollector, FieldValidity, compare_crc};
+use super::{Field, FieldCollector};
 use crate::batch::{
     compact::CompactSection,
     packed::{BLOCK_ROW_LEN, Blocks},
@@ -24,7 +24,7 @@ pub(super) fn contents(at: &mut FieldCollector<'_>, kind_name: fn(u16) -> &'stat
         owner = Some(section.owner);
         let says = format!("group {}, link {}", section.owner.number, section.owner.link);
         let name = format!("compact section: {}", kind_name(section.kind));
-        at.push(at.bytes.len() - section.rest.len(), &name, |_| (says, FieldValidity::Unknown));
+        at.push(at.bytes.len() - section.rest.len(), &name, &says, None);
     }
 }
 
@@ -32,11 +32,11 @@ pub(super) fn contents(at: &mut FieldCollector<'_>, kind_name: fn(u16) -> &'stat
 pub(super) fn bodies(at: &mut FieldCollector<'_>, batch: &[u8], len: usize) {
     let blocks = Blocks::of(batch);
     if blocks.is_empty() {
-        return at.raw(len, "slot values and payloads", FieldValidity::Unknown);
+        return at.raw(len, "slot values and payloads");
     }
     let values_len = len.saturating_sub(blocks.iter().map(|block| block.stored.len()).sum());
     if values_len > 0 {
-        at.raw(values_len, "slot values", FieldValidity::Unknown);
+        at.raw(values_len, "slot values");
     }
     for (number, block) in blocks.iter().enumerate() {
         if at.bytes.is_empty() {
@@ -44,7 +44,6 @@ pub(super) fn bodies(at: &mut FieldCollector<'_>, batch: &[u8], len: usize) {
             return at.out.push(Field { says, ..Field::title(at.offset, "further blocks") });
         }
         let name = format!("block {number}, {} bytes of payloads", block.plain.len());
-        let describe = |bytes: &[u8]| compare_crc(block.crc.into(), crc32fast::hash(bytes));
-        at.push(block.stored.len(), &name, describe);
+        at.body(block.stored.len(), &name, block.crc.into());
     }
 }
