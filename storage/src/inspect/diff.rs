@@ -157,10 +157,8 @@ pub fn diff(all: &[&dyn Fs], group: Option<u64>, keys: &[MasterKey]) -> Result<D
         comparison.run(&mut streams);
         drop(streams);
         for (at, reader) in readers.into_iter().enumerate() {
-            match reader.join() {
-                Ok(unreadable) => comparison.add_unreadable(at, &unreadable?),
-                Err(panic) => std::panic::resume_unwind(panic),
-            }
+            let unreadable = reader.join().unwrap_or_else(|e| std::panic::resume_unwind(e))?;
+            comparison.add_unreadable(at, &unreadable);
         }
         Ok(comparison.report())
     })
@@ -267,13 +265,12 @@ impl Comparison {
             let entries = known.map(|id| ComparedEntry::without_payload(KnownId::Covered(id)));
             entries.map(|entry| (entry.index(), entry)).collect()
         });
-        let is_undamaged =
-            |window: &LiveEntries| window.report().outcome().code() <= Outcome::Heals.code();
+        let outcomes = windows.iter().map(|window| window.report().outcome());
         let has_leaders = windows.iter().any(|it| it.report().summary.tags() == Tags::Leaders);
         Self {
             replicas: windows.iter().map(replica).collect(),
             tags: if has_leaders { Tags::Leaders } else { Tags::Unknown },
-            undamaged: windows.iter().map(is_undamaged).collect(),
+            undamaged: outcomes.map(|outcome| outcome.code() <= Outcome::Heals.code()).collect(),
             ids_only: ids_only.collect(),
             differences: BTreeMap::new(),
             compared: 0,
@@ -285,35 +282,25 @@ impl Comparison {
     fn run(&mut self, streams: &mut [EntryStream]) {
         let mut previous = None;
         loop {
-            let fronts = streams.iter_mut().filter_map(|stream| stream.peek());
-            let fronts = fronts.map(|entry| entry.index());
+            let fronts = streams.iter_mut().filter_map(|stream| Some(stream.peek()?.index()));
             let known = self.ids_only.iter().filter_map(|ids| ids.keys().next().copied());
             let Some(index) = fronts.chain(known).min() else { return };
             debug_assert!(previous < Some(index), "index {index} is compared after {previous:?}");
             previous = Some(index);
             let mut row = Vec::with_capacity(streams.len());
-            for (stream, ids) in streams.iter_mut().zip(&mut self.ids_only) {
-                let known = ids.remove(&index);
-                row.push(stream.next_if(|entry| entry.index() == index).or(known));
-            }
-            self.row(index, &row);
-        }
-    }
-
-    fn row(&mut self, index: Index, row: &[Option<ComparedEntry>]) {
-        let mut present = 0;
-        for (b, right) in row.iter().enumerate() {
-            let Some(right) = right else { continue };
-            present += 1;
-            for (a, left) in row.iter().enumerate().take(b) {
-                if let Some(left) = left {
-                    self.pair((a, b), left, right);
+            for (b, stream) in streams.iter_mut().enumerate() {
+                let known = self.ids_only[b].remove(&index);
+                let entry = stream.next_if(|entry| entry.index() == index).or(known);
+                let Some(right) = entry else { continue };
+                for (a, left) in &row {
+                    self.pair((*a, b), left, &right);
                 }
+                row.push((b, right));
             }
-        }
-        if present > 1 {
-            self.compared += 1;
-            self.lowest.get_or_insert(index);
+            if row.len() > 1 {
+                self.compared += 1;
+                self.lowest.get_or_insert(index);
+            }
         }
     }
 
@@ -323,8 +310,7 @@ impl Comparison {
         let same_id = self.tags.is_same_entry(left.known, right.known);
         let are_undamaged = self.undamaged[replicas.0] && self.undamaged[replicas.1];
         if same_id && !left.has_other_payload(right) {
-            if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_undamaged)
-            {
+            if are_undamaged && let Some(difference) = self.differences.get_mut(&replicas) {
                 difference.breaks.get_or_insert(Conflict::Behind(index));
             }
             return;
@@ -377,15 +363,12 @@ impl Comparison {
         let path = |at: usize| &self.replicas[at].report.path;
         let term_in = |id: EntryId, at| format!("term {} in {}", id.term, path(at).display());
         let terms = format!("{}, {}", term_in(left, a), term_in(right, b));
-        let detail = match difference.breaks {
-            None if self.undamaged[a] && self.undamaged[b] => {
-                format!("{terms}: not committed by both, so the next leader will resolve it")
-            }
-            None => {
-                format!("{terms}: one log is damaged, which may hide what replaced these entries")
-            }
-            Some(broken) => format!("{terms}; {broken}"),
+        let harmless = match self.undamaged[a] && self.undamaged[b] {
+            true => "not committed by both, so the next leader will resolve it",
+            false => "one log is damaged, which may hide what replaced these entries",
         };
+        let detail = difference.breaks.map(|broken| format!("{terms}; {broken}"));
+        let detail = detail.unwrap_or_else(|| format!("{terms}: {harmless}"));
         Finding::new(code, severity, path(b), detail)
             .entries(Some((difference.index, difference.last)), Some(right.term))
     }

@@ -25,7 +25,7 @@ use crate::{
         groups::{GroupNumber, changes::GroupChanges, rows::StateRow},
     },
     entry::{EntryId, Index, Term},
-    envelope::{Codec, MasterKey},
+    envelope::MasterKey,
     error::Result,
     fs::{Dir, Fs},
     hard_state::HardState,
@@ -69,11 +69,6 @@ pub struct DumpOptions {
 }
 
 impl DumpOptions {
-    /// Returns whether an entry filter is set, in which case batch and change rows are omitted.
-    fn is_filtered(&self) -> bool {
-        self.indexes.is_some() || self.term.is_some() || self.tail.is_some()
-    }
-
     /// Returns these options with `tail` applied to `indexes`.
     fn resolve_tail(&self, report: &VerifyReport) -> Self {
         let mut options = self.clone();
@@ -215,23 +210,30 @@ pub fn dump(fs: &dyn Fs, options: &DumpOptions, each: RowVisitor<'_>) -> Result<
 }
 
 /// Like [`dump`], but also returns the position where it stopped, unless `each` broke early,
-/// and the codec that it used.
-fn dump_to(
-    fs: &dyn Fs,
+/// and the emitter to continue with.
+fn dump_to<'a>(
+    fs: &'a dyn Fs,
     options: &DumpOptions,
-    each: RowVisitor<'_>,
-) -> Result<(VerifyReport, Option<ResumePoint>, Codec)> {
+    each: RowVisitor<'a>,
+) -> Result<(VerifyReport, Option<ResumePoint>, RowEmitter<'a>)> {
     let mut position = None;
     let quick = VerifyOptions::new().quick(true).group(options.group);
     let keys = (!options.stored).then_some(&options.keys[..]);
     let Verified { mut report, assessment, .. } = verify_as_summary(fs, quick, keys, &mut |_| {})?;
-    let codec = if options.stored { Codec::default() } else { assessment.codec.clone() };
-    let options = options.resolve_tail(&report);
-    let mut emitter = RowEmitter::new(&options, &report, &codec, each);
+    let decoder = GroupDecoder::new(&assessment.codec, report.summary.log_id);
+    let mut emitter = RowEmitter {
+        fs,
+        options: options.resolve_tail(&report),
+        group: report.number_of(options.group),
+        decoder: decoder.filter(|_| !options.stored),
+        each,
+        damage: Vec::new(),
+        removals: Removals::default(),
+    };
     let mut lost_files = report.findings.iter().filter(|finding| finding.is_lost_file()).peekable();
     let mut flow = ControlFlow::Continue(());
     let mut troubles = Vec::new();
-    for segment in selected_segments(&report, &options) {
+    for segment in selected_segments(&report, &emitter.options) {
         while flow.is_continue()
             && let Some(finding) = lost_files.next_if(|finding| finding.file <= segment.file)
         {
@@ -241,14 +243,12 @@ fn dump_to(
             continue;
         }
         emitter.removals = Removals::after(segment, emitter.group, &assessment, &report);
-        let read = emitter.segment(fs, segment, report.lock.is_held());
-        let is_stopped = read.as_ref().is_ok_and(|(flow, _)| flow.is_break());
+        let read = emitter.segment(segment, report.lock.is_held());
+        let is_stopped = read.as_ref().is_ok_and(ControlFlow::is_break);
         let exists = check_exists(fs, Dir::Root, &segment_name(segment.id));
         match if is_stopped { read } else { exists.and(read) } {
-            Ok((next, stopped)) => {
-                flow = next;
-                position = Some(stopped);
-            }
+            Ok(ControlFlow::Continue(end)) => position = Some(end),
+            Ok(ControlFlow::Break(())) => flow = ControlFlow::Break(()),
             Err(e) => {
                 troubles.push(ReadFailure::new(segment.file.clone(), &e));
                 if is_deleted(fs, segment.id) {
@@ -261,9 +261,9 @@ fn dump_to(
     if flow.is_continue() {
         flow = lost_files.try_for_each(|finding| (emitter.each)(DumpRow::Damage(finding.clone())));
     }
-    add_damage(&mut report, emitter.damage);
+    add_damage(&mut report, std::mem::take(&mut emitter.damage));
     report.troubles.extend(troubles);
-    Ok((report, position.filter(|_| flow.is_continue()), codec))
+    Ok((report, position.filter(|_| flow.is_continue()), emitter))
 }
 
 /// Adds the findings of damage rows that `report` does not have yet.
@@ -279,11 +279,10 @@ fn selected_segments<'a>(
     report: &'a VerifyReport,
     options: &DumpOptions,
 ) -> Vec<&'a SegmentReport> {
-    if let Some(id) = options.segment {
-        return report.segments.iter().filter(|segment| segment.id == id).collect();
-    }
-    let needed = |segment: &&SegmentReport| segment.role != Role::Leftover;
-    let mut rows: Vec<&SegmentReport> = report.segments.iter().filter(needed).collect();
+    let is_selected = |row: &&SegmentReport| {
+        options.segment.map_or(row.role != Role::Leftover, |id| row.id == id)
+    };
+    let mut rows: Vec<&SegmentReport> = report.segments.iter().filter(is_selected).collect();
     // Find the newest segment that starts at or below the lowest selected index, and skip all
     // segments before it.
     if let Some(low) = options.indexes.as_ref().map(|indexes| *indexes.start())
@@ -315,9 +314,13 @@ impl ResumePoint {
     }
 }
 
+/// The point to continue from, unless the caller has stopped the dump.
+type Polled = Result<ControlFlow<(), ResumePoint>>;
+
 /// Turns the events of segment walks into rows.
 struct RowEmitter<'a> {
-    options: &'a DumpOptions,
+    fs: &'a dyn Fs,
+    options: DumpOptions,
     group: GroupNumber,
     decoder: Option<GroupDecoder>,
     each: RowVisitor<'a>,
@@ -327,39 +330,22 @@ struct RowEmitter<'a> {
     removals: Removals,
 }
 
-impl<'a> RowEmitter<'a> {
-    fn new(
-        options: &'a DumpOptions,
-        report: &VerifyReport,
-        codec: &Codec,
-        each: RowVisitor<'a>,
-    ) -> Self {
-        let group = report.number_of(options.group);
-        let decoder = GroupDecoder::new(codec, report.summary.log_id);
-        Self { options, group, decoder, each, damage: Vec::new(), removals: Removals::default() }
-    }
-
-    fn segment(
-        &mut self,
-        fs: &dyn Fs,
-        row: &SegmentReport,
-        is_live: bool,
-    ) -> Result<(ControlFlow<()>, ResumePoint)> {
-        let file = SegmentFile::open(fs, row.id)?.corrected(&row.corrections);
+impl RowEmitter<'_> {
+    fn segment(&mut self, row: &SegmentReport, is_live: bool) -> Polled {
+        let file = SegmentFile::open(self.fs, row.id)?.corrected(&row.corrections);
         let file = SegmentFile { last_seq: row.last_seq, ..file };
         let sealed_len = (row.role == Role::Sealed).then_some(row.end);
         self.removals.read_truncations(&file, sealed_len, self.group)?;
-        let (mut flow, ending) = self.walk(fs, &file, sealed_len, 0)?;
+        let (mut flow, ending) = self.walk(&file, sealed_len, 0)?;
         if flow.is_continue() && ending.verdict == Verdict::Unproven {
             flow = self.damage(Finding::unproven_tail(&file.path, &file.header, &ending, is_live));
         }
-        Ok((flow, ResumePoint::after(row.id, &ending)))
+        Ok(flow.map_continue(|()| ResumePoint::after(row.id, &ending)))
     }
 
     /// Emits the batches and the damage that start at or after the offset `from`.
     fn walk(
         &mut self,
-        fs: &dyn Fs,
         file: &SegmentFile,
         sealed_len: Option<u64>,
         from: u64,
@@ -367,7 +353,7 @@ impl<'a> RowEmitter<'a> {
         let mut flow = ControlFlow::Continue(());
         let (ending, _) = file.walk(sealed_len, WalkChecks::Thorough, |event| {
             if !matches!(event, WalkEvent::State(..) | WalkEvent::Batch(..))
-                && is_deleted(fs, file.header.id)
+                && is_deleted(self.fs, file.header.id)
             {
                 return ControlFlow::Break(());
             }
@@ -440,7 +426,9 @@ impl<'a> RowEmitter<'a> {
 
     /// Emits a batch or change row, unless an entry filter is set.
     fn emit_unfiltered(&mut self, row: DumpRow<'_>) -> ControlFlow<()> {
-        if self.options.is_filtered() { ControlFlow::Continue(()) } else { (self.each)(row) }
+        let DumpOptions { indexes, term, tail, .. } = &self.options;
+        let is_filtered = indexes.is_some() || term.is_some() || tail.is_some();
+        if is_filtered { ControlFlow::Continue(()) } else { (self.each)(row) }
     }
 
     fn batch(&mut self, segment: SegmentId, at: &FoundBatch, plain_len: usize) -> ControlFlow<()> {

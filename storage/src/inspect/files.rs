@@ -104,11 +104,10 @@ pub(super) fn segment_rows(
     let mut rows: Vec<SegmentReport> = inventory.segments.iter().map(row).collect();
     for (&number, log) in &store.logs {
         let mut seen = BTreeSet::new();
-        for range in log.ledger.ranges.iter().filter(|it| store.segment(it.home.segment).is_some())
-        {
-            let Ok(at) = rows.binary_search_by_key(&range.home.segment, |row| row.id) else {
-                continue;
-            };
+        let ranges = log.ledger.ranges.iter();
+        for range in ranges.filter(|it| store.segment(it.home.segment).is_some()) {
+            let at = rows.binary_search_by_key(&range.home.segment, |row| row.id);
+            let Ok(at) = at else { continue };
             let row = &mut rows[at];
             if number == selected {
                 row.live = Some((row.live.map_or(range.first, |(first, _)| first), range.last));

@@ -21,11 +21,15 @@ use std::{
     ops::{ControlFlow, RangeInclusive},
 };
 
-use self::emitter::EntryEmitter;
+use self::emitter::emit_entries;
 use crate::{
     assess::{
-        AssessedSegment, Assessment, Depth, Request, finding::Finding, ledger::EntryRange,
-        site::Site, stored_entry::StoredEntry, troubles::Troubles,
+        AssessedSegment, Assessment, Depth, Request,
+        finding::Finding,
+        ledger::{EntryLocation, EntryRange, Origin},
+        site::Site,
+        stored_entry::StoredEntry,
+        troubles::Troubles,
     },
     batch::groups::GroupNumber,
     entry::{EntryId, Index},
@@ -65,10 +69,12 @@ pub struct LiveEntry<'a> {
 
 impl<'a> LiveEntry<'a> {
     /// Describes an entry, assuming that its stored bytes are the plaintext.
-    fn new(stored: &StoredEntry<'a>, Site { segment, offset }: Site, sequence: u64) -> Self {
+    fn new(stored: &StoredEntry<'a>, location: EntryLocation, sequence: u64) -> Self {
+        let EntryLocation { segment, offset, origin } = location;
+        let refilled = origin == Origin::Refill;
         let StoredEntry { id, payload, len, crc, is_intact: sound, .. } = *stored;
         let plaintext = Plaintext { len: Some(len), crc: Some(crc) };
-        Self { id, segment, offset, sequence, crc, payload, sound, refilled: false, plaintext }
+        Self { id, segment, offset, sequence, crc, payload, sound, refilled, plaintext }
     }
 
     /// Returns the CRC of the payload that the application wrote, even if that is unreadable now.
@@ -213,8 +219,8 @@ impl LiveEntries {
             }
             if unchanged.is_ok() { each(item) } else { ControlFlow::Break(()) }
         };
-        let emitter = EntryEmitter::new(fs, self, &mut unless_changed, low..=high);
-        match self.troubles.check().and_then(|()| emitter.run()) {
+        let emit = |()| emit_entries(fs, self, &mut unless_changed, low..=high);
+        match self.troubles.check().and_then(emit) {
             Ok(()) => unchanged,
             failed => self.report.check_unchanged(fs).and(failed),
         }

@@ -427,8 +427,7 @@ impl VerifyReport {
 
     /// Returns the number of the group with this key, or 0 for `None` or an unknown key.
     pub(crate) fn number_of(&self, key: Option<u64>) -> GroupNumber {
-        let found = self.groups.iter().find(|group| group.key == key);
-        found.map_or(0, |group| group.number)
+        self.groups.iter().find(|group| group.key == key).map_or(0, |group| group.number)
     }
 
     /// Returns the number of findings with exactly this severity.
@@ -447,9 +446,8 @@ impl VerifyReport {
     /// Returns the errors that affect committed, and therefore acknowledged, entries. Commit index 0
     /// shows no entry.
     pub fn acknowledged(&self) -> impl Iterator<Item = &Finding> {
-        self.findings.iter().filter(|finding| {
-            finding.severity == Severity::Error
-                && finding.indexes.is_some_and(|(first, _)| first.max(1) <= self.commit_of(finding))
+        self.errors().filter(|finding| {
+            finding.indexes.is_some_and(|(first, _)| first.max(1) <= self.commit_of(finding))
         })
     }
 }
@@ -469,19 +467,17 @@ impl fmt::Display for VerifyReport {
             write!(f, ", {} groups", self.added().count())?;
         }
         let worst = self.findings.iter().max_by_key(|finding| finding.severity);
-        match worst.filter(|worst| worst.severity > Severity::Note) {
-            Some(worst) => {
+        match (worst.filter(|worst| worst.severity > Severity::Note), self.troubles.first()) {
+            (Some(worst), _) => {
                 let errors = self.count(Severity::Error);
                 let warnings = self.count(Severity::Warning);
                 write!(f, ", {errors} errors, {warnings} warnings; {worst}")
             }
-            None => match self.troubles.first() {
-                Some(trouble) => write!(f, "; {trouble}"),
-                None if self.quick => write!(f, ", a quick check found no problems"),
-                None if self.unauthenticated => write!(f, ", no problems found without the key"),
-                None if self.cached => write!(f, ", no problems found through the page cache"),
-                None => write!(f, ", no problems found"),
-            },
+            (None, Some(trouble)) => write!(f, "; {trouble}"),
+            _ if self.quick => write!(f, ", a quick check found no problems"),
+            _ if self.unauthenticated => write!(f, ", no problems found without the key"),
+            _ if self.cached => write!(f, ", no problems found through the page cache"),
+            _ => write!(f, ", no problems found"),
         }
     }
 }

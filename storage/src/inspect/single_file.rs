@@ -45,20 +45,16 @@ impl<F: Fs> SingleSegmentFs<F> {
         let file =
             inner.open(Dir::Root, name, Access::Read).map_err(|e| Error::io("open", &path, e))?;
         let front = read_front(&*file).map_err(|e| Error::io("read", &path, e))?;
+        let has_magic = |copy: &[u8]| copy.starts_with(&SEGMENT_MAGIC);
         let id = match (SegmentHeader::decode(&front), classify(Dir::Root, name)) {
             (Ok(header), _) => header.id,
             (Err(_), Classified::Segment(id)) => id,
             // With the right magic, this is a segment whose header is corrupt or of a newer format.
-            (Err(_), _) if has_magic(&front) => 1,
+            (Err(_), _) if has_magic(&front) || has_magic(second_copy(&front)) => 1,
             (Err(_), _) => return Err(Error::NotALog { path }),
         };
         Ok(Self { inner, name: name.to_owned(), called: segment_name(id) })
     }
-}
-
-/// Returns whether either copy of the header starts with the segment magic.
-fn has_magic(front: &[u8]) -> bool {
-    front.starts_with(&SEGMENT_MAGIC) || second_copy(front).starts_with(&SEGMENT_MAGIC)
 }
 
 impl<F: Fs> Fs for SingleSegmentFs<F> {
@@ -88,11 +84,7 @@ impl<F: Fs> Fs for SingleSegmentFs<F> {
         None
     }
 
-    fn lock_state(&self) -> LockState {
-        // If the file is in a log directory, a running process may be writing to it.
-        self.inner.lock_state()
-    }
-
     read_only!(Fs);
-    forward! { inner: root, free_space, random, now }
+    // If the file is in a log directory, a running process may be writing to it.
+    forward! { inner: lock_state, root, free_space, random, now }
 }

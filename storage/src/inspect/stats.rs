@@ -97,12 +97,9 @@ pub fn stats(fs: &dyn Fs, group: Option<u64>) -> Result<(Stats, VerifyReport)> {
             }
             // Changes in State and markers only repeat earlier batches, so they are not counted.
             DumpRow::Change(_, _, change) if kind == BatchKind::Batch => {
-                let drops = match change {
-                    ChangeRow::TruncateFrom(from) => Some(from),
-                    ChangeRow::Reset(first) => Some(first),
-                    _ => None,
-                };
-                if let Some((from, end)) = drops.zip(next) {
+                if let ChangeRow::TruncateFrom(from) | ChangeRow::Reset(from) = change
+                    && let Some(end) = next
+                {
                     stats.dropped += end.saturating_sub(from);
                     next = Some(from);
                 }

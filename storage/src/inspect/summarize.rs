@@ -71,7 +71,7 @@ pub(super) fn summarize(
         if let Some(cause) = store.recorded_corrupt.get(&number) {
             findings.push(corrupt_group(number, cause, &newest));
         } else if log.is_current() && log.corruption().is_none() && !log.ledger.is_end_lost {
-            check_consistency(number, &state, &newest, &mut findings);
+            findings.extend(inconsistencies(number, &state, &newest));
             findings.extend(gap_after_snapshot(log, &group.log, &newest));
         }
         groups.push(group);
@@ -134,13 +134,9 @@ fn corrupt_group(number: GroupNumber, cause: &GroupCorruption, path: &Path) -> F
     Finding::new(Code::W106, severity, path, detail).for_group(number)
 }
 
-/// Checks that the commit index and the term are consistent with the entries.
-fn check_consistency(
-    number: GroupNumber,
-    state: &LogState,
-    path: &Path,
-    findings: &mut Vec<Finding>,
-) {
+/// Reports a commit index or a term that is not consistent with the entries.
+fn inconsistencies(number: GroupNumber, state: &LogState, path: &Path) -> Vec<Finding> {
+    let mut findings = Vec::new();
     let LogState { next, hard_state: HardState { term, commit, .. }, .. } = *state;
     let finding = |code, detail: String| Finding::error(code, path, detail).for_group(number);
     if commit > 0 && commit >= next {
@@ -153,6 +149,7 @@ fn check_consistency(
         let detail = format!("the hard state has term {term} but entry {index} has term {later}");
         findings.push(finding(Code::W404, detail).entry(last));
     }
+    findings
 }
 
 /// Reports the entries between the marked snapshot and the log. An application whose state is

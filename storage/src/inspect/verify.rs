@@ -85,13 +85,6 @@ impl VerifyOptions {
         self.group = key;
         self
     }
-
-    fn thread_count(self) -> usize {
-        match self.threads {
-            0 => std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX),
-            given => given,
-        }
-    }
 }
 
 /// The progress of a verification.
@@ -265,7 +258,10 @@ fn verify_once(
         }
         _ => Codec::default(),
     };
-    let threads = options.thread_count();
+    let threads = match options.threads {
+        0 => std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX),
+        given => given,
+    };
     let depth = if options.quick { Depth::Quick } else { Depth::Entries };
     let request = Request { threads, is_summary, ..Request::new(fs, &found, &codec, depth) };
     let assessment = request.run_with(headers, &mut |id, len| read(&segment_name(id), len));

@@ -13,7 +13,7 @@
 
 use std::{io, ops::ControlFlow};
 
-use super::{DumpOptions, ResumePoint, RowEmitter, RowVisitor, add_damage, dump_to};
+use super::{DumpOptions, Polled, ResumePoint, RowEmitter, RowVisitor, add_damage, dump_to};
 use crate::{
     assess::finding::ReadFailure,
     directory::list_files,
@@ -45,11 +45,11 @@ pub fn follow(
     each: RowVisitor<'_>,
     wait: &mut dyn FnMut(&[ReadFailure]) -> ControlFlow<()>,
 ) -> Result<VerifyReport> {
-    let (mut report, position, codec) = dump_to(fs, options, each)?;
+    let (mut report, position, emitter) = dump_to(fs, options, each)?;
     let Some(mut at) = position else { return Ok(report) };
     // `tail` limits only the existing entries, not the new ones.
     let options = DumpOptions { tail: None, ..options.clone() };
-    let emitter = RowEmitter::new(&options, &report, &codec, each);
+    let emitter = RowEmitter { options, removals: Default::default(), ..emitter };
     let mut follower = Follower { fs, emitter, troubles: &mut report.troubles, idle_count: 0 };
     while let ControlFlow::Continue(next) = follower.poll(at)? {
         debug_assert!(
@@ -67,9 +67,6 @@ pub fn follow(
     Ok(report)
 }
 
-/// The point to continue from, unless the caller has stopped the dump.
-type Polled = Result<ControlFlow<(), ResumePoint>>;
-
 struct Follower<'a> {
     fs: &'a dyn Fs,
     emitter: RowEmitter<'a>,
@@ -86,9 +83,8 @@ impl Follower<'_> {
         let predecessor = next.and_then(|next| next.predecessor);
         let sealed = predecessor.filter(|record| record.id == at.segment);
         let sealed_len = sealed.map(|record| record.sealed_len);
-        let file = SegmentFile::open(self.fs, at.segment);
-        let polled = match file.and_then(|file| self.read(&file.sealed_by(sealed), sealed_len, at))
-        {
+        let file = SegmentFile::open(self.fs, at.segment).map(|file| file.sealed_by(sealed));
+        let polled = match file.and_then(|file| self.read(&file, sealed_len, at)) {
             Err(_) if is_deleted(self.fs, at.segment) => ControlFlow::Continue(at),
             polled => polled?,
         };
@@ -117,7 +113,7 @@ impl Follower<'_> {
             return Ok(ControlFlow::Continue(at));
         }
         let unseen_offset = at.offset + u64::from(at.is_at_damage);
-        let (flow, ending) = self.emitter.walk(self.fs, file, sealed_len, unseen_offset)?;
+        let (flow, ending) = self.emitter.walk(file, sealed_len, unseen_offset)?;
         let after = ResumePoint::after(at.segment, &ending);
         Ok(flow.map_continue(|()| if after.offset < at.offset { at } else { after }))
     }

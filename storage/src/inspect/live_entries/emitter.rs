@@ -8,7 +8,6 @@ use crate::{
         AssessedSegment,
         finding::{Code, Finding},
         ledger::{EntryLocation, EntryRange, Origin},
-        site::Site,
         stored_entry::{PayloadRef, StoredEntry},
     },
     batch::{
@@ -30,7 +29,22 @@ use crate::{
 /// Fails with the error that ends the iteration, or with `None` if the caller has ended it.
 type Flow<T = ()> = Result<T, Option<Error>>;
 
-pub(super) struct EntryEmitter<'a, 'e> {
+/// Calls `each` for the entries of `view` in `indexes`, until it breaks.
+pub(super) fn emit_entries(
+    fs: &dyn Fs,
+    view: &LiveEntries,
+    each: &mut dyn FnMut(LiveItem<'_>) -> ControlFlow<()>,
+    indexes: RangeInclusive<Index>,
+) -> Result<()> {
+    let decoder = GroupDecoder::new(&view.codec, view.report.summary.log_id);
+    let next = *indexes.start();
+    let end = indexes.end().saturating_add(1);
+    let mut emitter =
+        EntryEmitter { fs, view, decoder, each, next, end, emitted: next, cause: None };
+    emitter.emit_all().or_else(|error| error.map_or(Ok(()), Err))
+}
+
+struct EntryEmitter<'a, 'e> {
     fs: &'a dyn Fs,
     view: &'a LiveEntries,
     decoder: Option<GroupDecoder>,
@@ -44,23 +58,7 @@ pub(super) struct EntryEmitter<'a, 'e> {
     cause: Option<Finding>,
 }
 
-impl<'a, 'e> EntryEmitter<'a, 'e> {
-    pub(super) fn new(
-        fs: &'a dyn Fs,
-        view: &'a LiveEntries,
-        each: &'e mut dyn FnMut(LiveItem<'_>) -> ControlFlow<()>,
-        indexes: RangeInclusive<Index>,
-    ) -> Self {
-        let decoder = GroupDecoder::new(&view.codec, view.report.summary.log_id);
-        let next = *indexes.start();
-        let end = indexes.end().saturating_add(1);
-        Self { fs, view, decoder, each, next, end, emitted: next, cause: None }
-    }
-
-    pub(super) fn run(mut self) -> Result<()> {
-        self.emit_all().or_else(|error| error.map_or(Ok(()), Err))
-    }
-
+impl<'a> EntryEmitter<'a, '_> {
     fn emit_all(&mut self) -> Flow {
         let mut walked = None;
         for range in self.ranges(self.end) {
@@ -119,20 +117,20 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
     }
 
     fn emit_appended(&mut self, file: &SegmentFile, at: &FoundBatch, bytes: &[u8]) -> Flow {
-        let segment = file.header.id;
-        let runs =
-            file.sections_of(self.view.group, at, bytes).filter_map(|section| match section {
-                Section::Entries(run) => Some((run, self.end.min(run.last().saturating_add(1)))),
-                _ => None,
-            });
+        let batch =
+            EntryLocation { segment: file.header.id, offset: at.offset, origin: Origin::Append };
+        let runs = file.sections_of(self.view.group, at, bytes).filter_map(|it| match it {
+            Section::Entries(run) => Some((run, self.end.min(run.last().saturating_add(1)))),
+            _ => None,
+        });
         let mut runs: Vec<(EntryRun<'_>, Index)> = runs.collect();
         exclude_replaced(runs.iter_mut().map(|(run, end)| (run.first.index, end)));
         let mut payloads = Payloads::of(bytes);
         for (run, end) in runs {
             for index in run.first.index.max(self.next)..end {
-                if self.is_live_copy(index, segment, at.offset) {
+                if self.is_live_copy(index, batch.segment, batch.offset) {
                     self.skip_to(index)?;
-                    self.emit_from_run(&run, segment, at, &mut payloads)?;
+                    self.emit_from_run(&run, batch, at, &mut payloads)?;
                 }
             }
         }
@@ -189,7 +187,7 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
         let checksum = plain_checksum(crc, &[]);
         let stored =
             StoredEntry { id, payload, len: payload.len(), crc, checksum, is_intact: true };
-        self.emit(&stored, LiveEntry::new(&stored, location.site(), 0))
+        self.emit(&stored, location, 0)
     }
 
     /// Emits the entries before `end` from the batch at `location`, which refilled or rewrote them.
@@ -211,14 +209,13 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
             let last = sections.filter(is_next).last();
             let Some(refill) = last.as_ref().and_then(PayloadRef::in_refill) else { return Ok(()) };
             let refill = StoredEntry::read(&at, &mut payloads, refill);
-            let live = LiveEntry::new(&refill, location.site(), at.header.seq);
-            return self.emit(&refill, LiveEntry { refilled: true, ..live });
+            return self.emit(&refill, location, at.header.seq);
         }
         for section in sections {
             let Section::Rewrite(run) = section else { continue };
             for index in run.first.index.max(self.next)..end.min(run.last().saturating_add(1)) {
                 self.next = index;
-                self.emit_from_run(&run, segment, &at, &mut payloads)?;
+                self.emit_from_run(&run, location, &at, &mut payloads)?;
             }
         }
         Ok(())
@@ -228,7 +225,7 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
     fn emit_from_run(
         &mut self,
         run: &EntryRun<'_>,
-        segment: SegmentId,
+        location: EntryLocation,
         at: &FoundBatch,
         payloads: &mut Payloads<'_>,
     ) -> Flow {
@@ -237,19 +234,16 @@ impl<'a, 'e> EntryEmitter<'a, 'e> {
         let i = u32::try_from(index - run.first.index).unwrap_or(u32::MAX);
         debug_assert!(i < run.count, "entry {index} is number {i} of {}", run.count);
         let stored = StoredEntry::read(at, payloads, PayloadRef::in_run(run, i));
-        self.emit(
-            &stored,
-            LiveEntry::new(&stored, Site { segment, offset: at.offset }, at.header.seq),
-        )
+        self.emit(&stored, location, at.header.seq)
     }
 
-    /// Emits the next entry, after the missing ones before it.
-    fn emit(&mut self, stored: &StoredEntry<'_>, live: LiveEntry<'_>) -> Flow {
-        debug_assert_eq!(self.next, live.id.index, "entries are not emitted consecutively");
+    /// Emits the next entry, after the missing ones before it. `batch` and `seq` identify its batch.
+    fn emit(&mut self, stored: &StoredEntry<'_>, batch: EntryLocation, seq: u64) -> Flow {
+        debug_assert_eq!(self.next, stored.id.index, "entries are not emitted consecutively");
         self.emit_missing()?;
         self.next += 1;
         self.emitted = self.next;
-        self.decode(stored, live).continue_ok().map_err(|()| None)
+        self.decode(stored, LiveEntry::new(stored, batch, seq)).continue_ok().map_err(|()| None)
     }
 
     fn emit_missing(&mut self) -> Flow {
