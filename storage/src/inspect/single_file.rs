@@ -86,5 +86,6 @@ impl<F: Fs> Fs for SingleSegmentFs<F> {
 
     read_only!(Fs);
     // If the file is in a log directory, a running process may be writing to it.
-    forward! { inner: lock_state, root, free_space, random, now }
+    forward! { inner.lock_state() -> LockState }
+    forward! { inner: root, free_space, random, now }
 }
