@@ -61,7 +61,7 @@ pub(crate) type Step<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
 /// A locked file or directory. Closing it would not release the lock while a child process that
 /// another thread is starting shares the descriptor.
-pub struct FileLock(pub(crate) File);
+pub(crate) struct FileLock(pub(crate) File);
 
 impl Drop for FileLock {
     fn drop(&mut self) {

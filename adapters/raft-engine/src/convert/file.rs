@@ -61,30 +61,28 @@ impl Header {
 }
 
 /// Returns the items of a footer, and the signature with which its checksum is right.
-pub(super) fn decode_footer(footer: &[u8]) -> Option<(Vec<(u64, Item)>, u64)> {
+pub(super) fn decode_footer(footer: &[u8]) -> Option<(Vec<(u64, Item<'_>)>, u64)> {
     let (encoded, checksum) = footer.split_last_chunk()?;
     // This rejects arbitrary bytes after a few of them, whereas the checksum reads all.
     let items = items::decode(encoded)?;
     Some((items, u64::from(crc32fast::hash(encoded) ^ u32::from_le_bytes(*checksum))))
 }
 
-/// The position of a file among those of the rewrite queue, followed by those of the append queue.
-pub(super) type FilePosition = u32;
-
-/// Identifies the entries of one batch. Blocks compare in the order of the replay.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Block {
-    pub(super) file: FilePosition,
-    /// The offset of the batch.
+/// A batch with an intact footer.
+pub(super) struct Batch<'a> {
     pub(super) offset: u64,
-    /// The bytes of all entries.
-    pub(super) len: u32,
+    pub(super) items: Vec<(u64, Item<'a>)>,
 }
 
-/// A batch with an intact footer.
-pub(super) struct Batch {
-    pub(super) block: Block,
-    pub(super) items: Vec<(u64, Item)>,
+impl Batch<'_> {
+    /// The bytes of all entries.
+    pub(super) fn block_len(&self) -> u32 {
+        let end = |(_, item): &(u64, Item<'_>)| match item {
+            Item::Entries(entries) => entries.places().last().map(|place| place.end),
+            _ => None,
+        };
+        self.items.iter().rev().find_map(end).unwrap_or(0)
+    }
 }
 
 /// An open file.
@@ -126,28 +124,27 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Returns the next batch, unless it is missing or damaged. `file` is this file's position.
-    pub(super) fn next_batch(&mut self, file: FilePosition) -> Result<Option<Batch>> {
+    /// Returns the next batch, unless it is missing or damaged. `footer` receives its bytes.
+    pub(super) fn next_batch<'a>(&mut self, footer: &'a mut Vec<u8>) -> Result<Option<Batch<'a>>> {
         let offset = self.end;
         let Some(header) = self.header(offset)? else { return Ok(None) };
-        let footer = self.read(offset + header.footer_offset, header.len - header.footer_offset)?;
-        let intact = decode_footer(&footer).filter(|(_, signature)| *signature == self.signature);
-        let Some((items, _)) = intact else { return Ok(None) };
-        self.end += header.len;
-        let len = items.iter().rev().find_map(|(_, item)| match item {
-            Item::Entries { places, .. } => Some(places.last()?.range.end),
-            _ => None,
-        });
-        Ok(Some(Batch { block: Block { file, offset, len: len.unwrap_or(0) }, items }))
+        *footer = self.read(offset + header.footer_offset, header.len - header.footer_offset)?;
+        match decode_footer(footer) {
+            Some((items, signature)) if signature == self.signature => {
+                self.end += header.len;
+                Ok(Some(Batch { offset, items }))
+            }
+            _ => Ok(None),
+        }
     }
 
     pub(super) const fn is_at_end(&self) -> bool {
         self.end == self.len
     }
 
-    /// Returns the bytes of a block, or `None` if they are damaged. Only their length reveals
-    /// damage to the header's compression.
-    pub(super) fn block(&mut self, Block { offset, len, .. }: Block) -> Result<Option<Vec<u8>>> {
+    /// Returns the entries of the batch at `offset`, or `None` if they are damaged. Only their
+    /// length, [`Batch::block_len`], reveals damage to the header's compression.
+    pub(super) fn block(&mut self, offset: u64, len: u32) -> Result<Option<Vec<u8>>> {
         let Some(header) = self.header(offset)? else { return Ok(None) };
         let stored =
             self.read(offset + BATCH_HEADER_LEN, header.footer_offset - BATCH_HEADER_LEN)?;

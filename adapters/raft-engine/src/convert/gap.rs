@@ -9,16 +9,24 @@
 //! files do not compact, replace, delete or rewrite. That is only a hint: a purge may have deleted
 //! the very record that made the data obsolete, and a lost file may have held any region's.
 
-use std::{fmt, path::PathBuf};
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+    hash::{BuildHasher, RandomState},
+    ops::Range,
+    path::PathBuf,
+};
 
 use super::{
     error::Result,
-    file::{Batch, QueueFile, Reader},
+    file::{QueueFile, Reader},
     items::Item,
     progress::Progress,
-    replay::{Regions, apply_all},
 };
-use crate::originals::{file_len, mib};
+use crate::{
+    batch::RESERVED_KEY,
+    originals::{file_len, mib},
+};
 
 /// The files that raft-engine and a conversion ignore, because a later file is missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,12 +66,28 @@ impl fmt::Display for Gap {
     }
 }
 
+/// The position of the first file after the last gap, or 0 if there is none.
+pub(super) fn last_run_start(files: &[QueueFile]) -> usize {
+    let is_gap = |pair: &[QueueFile]| pair[0].number.checked_add(1) != Some(pair[1].number);
+    files.windows(2).rposition(is_gap).map_or(0, |before| before + 1)
+}
+
 /// The data of the files before a gap that nothing has made obsolete so far.
 #[derive(Default)]
 pub(super) struct Remains {
-    regions: Regions,
+    regions: BTreeMap<u64, RegionRemains>,
+    hasher: RandomState,
     /// Whether a part of those files is unreadable.
     is_incomplete: bool,
+}
+
+#[derive(Default)]
+struct RegionRemains {
+    indexes: Range<u64>,
+    /// The hash of each key's value.
+    values: HashMap<Vec<u8>, u64>,
+    /// The end of the entries that the rewrite queue has.
+    rewritten_end: u64,
 }
 
 impl Remains {
@@ -81,46 +105,80 @@ impl Remains {
     /// Returns whether the whole file was readable.
     fn read_file(&mut self, file: &QueueFile) -> Result<bool> {
         let mut reader = Reader::open(file, false)?;
-        // No entry is read from its location, so the file needs no position.
-        while let Some(batch) = reader.next_batch(0)? {
-            apply_all(&mut self.regions, batch);
+        let mut footer = Vec::new();
+        while let Some(batch) = reader.next_batch(&mut footer)? {
+            batch.items.iter().for_each(|(region, item)| self.add(*region, item));
         }
         Ok(reader.is_at_end())
     }
 
-    /// Drops what the rewrite queue has copied. Its data may be older than the files.
-    pub(super) fn drop_copied(&mut self, rewritten: &Regions) {
-        for (id, region) in &mut self.regions {
-            let Some(copy) = rewritten.get(id) else { continue };
-            // A rewrite starts at a region's first entry, so it leaves no earlier one behind.
-            region.compact(copy.indexes().end);
-            region
-                .values
-                .retain(|key, (value, _)| copy.values.get(key).is_none_or(|it| it.0 != *value));
+    fn add(&mut self, region: u64, item: &Item<'_>) {
+        let remains = self.regions.entry(region).or_default();
+        remains.supersede(item);
+        match item {
+            Item::Entries(new) if remains.indexes.is_empty() => {
+                remains.indexes = new.indexes.clone();
+            }
+            Item::Entries(new) => remains.indexes.end = new.indexes.end,
+            Item::Put { key: RESERVED_KEY, .. } => {}
+            Item::Put { key, value } => {
+                remains.values.insert(key.to_vec(), self.hasher.hash_one(value));
+            }
+            Item::Clean | Item::Compact(_) | Item::Delete { .. } => {}
         }
     }
 
-    /// Drops what a batch of the append queue after the gap makes obsolete.
-    pub(super) fn supersede(&mut self, batch: &Batch) {
-        for (id, item) in &batch.items {
-            let Some(region) = self.regions.get_mut(id) else { continue };
-            match item {
-                Item::Entries { first, .. } => region.entries.truncate(region.count_before(*first)),
-                Item::Compact(index) => _ = region.compact(*index),
-                Item::Clean => _ = self.regions.remove(id),
-                Item::Put { key, .. } | Item::Delete { key } => _ = region.values.remove(key),
+    /// Drops what an item after the gap makes obsolete.
+    pub(super) fn supersede(&mut self, region: u64, item: &Item<'_>) {
+        if let Some(remains) = self.regions.get_mut(&region) {
+            remains.supersede(item);
+        }
+    }
+
+    /// Drops what an item of the rewrite queue has copied. That item may be older than the files.
+    pub(super) fn rewrite(&mut self, region: u64, item: &Item<'_>) {
+        let Some(remains) = self.regions.get_mut(&region) else { return };
+        match item {
+            // A rewrite starts at a region's first entry, so it leaves no earlier one behind.
+            Item::Entries(copied) => remains.rewritten_end = copied.indexes.end,
+            Item::Put { key, value }
+                if remains.values.get(*key) == Some(&self.hasher.hash_one(value)) =>
+            {
+                remains.values.remove(*key);
             }
+            _ => {}
         }
     }
 
     /// Describes the `files` that were read, if any, after all other items.
-    pub(super) fn into_gap(mut self, files: &[QueueFile]) -> Option<Gap> {
-        self.regions.retain(|_, region| !region.entries.is_empty() || !region.values.is_empty());
+    pub(super) fn into_gap(self, files: &[QueueFile]) -> Option<Gap> {
+        let live = self.regions.iter().filter(|(_, remains)| !remains.is_empty());
         (!files.is_empty()).then(|| Gap {
             files: files.iter().map(|file| file.path.clone()).collect(),
             len: files.iter().map(|file| file_len(&file.path)).sum(),
-            regions: self.regions.into_keys().collect(),
+            regions: live.map(|(id, _)| *id).collect(),
             is_incomplete: self.is_incomplete,
         })
+    }
+}
+
+impl RegionRemains {
+    fn supersede(&mut self, item: &Item<'_>) {
+        match item {
+            Item::Entries(new) => self.indexes.end = self.indexes.end.min(new.indexes.start),
+            Item::Compact(index) => self.indexes.start = self.indexes.start.max(*index),
+            Item::Clean => *self = Self::default(),
+            Item::Put { key, .. } | Item::Delete { key } => {
+                self.values.remove(*key);
+            }
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.values.is_empty() && !self.has_entries()
+    }
+
+    fn has_entries(&self) -> bool {
+        self.indexes.start.max(self.rewritten_end) < self.indexes.end
     }
 }

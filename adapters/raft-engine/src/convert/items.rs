@@ -11,37 +11,35 @@
 //!
 //! An end offset is that of an entry in the batch's block, which holds the entries of all items.
 
-use std::{mem, num::NonZeroU64, ops::Range};
+use std::{iter, mem, ops::Range};
 
 /// One change to a region.
-#[derive(Debug)]
-pub(super) enum Item {
-    /// At least one entry.
-    Entries {
-        first: u64,
-        places: Vec<Place>,
-    },
+pub(super) enum Item<'a> {
+    Entries(Entries<'a>),
     Clean,
     Compact(u64),
-    Put {
-        key: Vec<u8>,
-        value: Vec<u8>,
-    },
-    Delete {
-        key: Vec<u8>,
-    },
+    Put { key: &'a [u8], value: &'a [u8] },
+    Delete { key: &'a [u8] },
 }
 
-/// An entry in the block of its batch.
-#[derive(Debug)]
-pub(super) struct Place {
-    pub(super) range: Range<u32>,
-    /// A hash of its bytes. A replay sets this if they are readable and both queues may have them.
-    pub(super) fingerprint: Option<NonZeroU64>,
+/// At least one entry.
+pub(super) struct Entries<'a> {
+    pub(super) indexes: Range<u64>,
+    /// The offset of the first entry, and the encoded end offsets, which do not decrease.
+    start: u32,
+    ends: &'a [u8],
+}
+
+impl Entries<'_> {
+    /// The place of each entry in the block.
+    pub(super) fn places(&self) -> impl Iterator<Item = Range<u32>> {
+        let Self { mut start, mut ends, .. } = *self;
+        iter::from_fn(move || take_offset(&mut ends).map(|end| mem::replace(&mut start, end)..end))
+    }
 }
 
 /// Returns every item with its region, or `None` unless `rest` consists of well-formed items.
-pub(super) fn decode(mut rest: &[u8]) -> Option<Vec<(u64, Item)>> {
+pub(super) fn decode(mut rest: &[u8]) -> Option<Vec<(u64, Item<'_>)>> {
     let rest = &mut rest;
     let mut items = Vec::new();
     let mut offset = 0;
@@ -50,7 +48,7 @@ pub(super) fn decode(mut rest: &[u8]) -> Option<Vec<(u64, Item)>> {
         let item = match (take_number(rest)?, take_number(rest)?) {
             // Like this compaction, an item without entries only creates its region.
             (1, 0) => Item::Compact(0),
-            (1, count) => take_entries(rest, count, &mut offset)?,
+            (1, count) => Item::Entries(take_entries(rest, count, &mut offset)?),
             (2, 1) => Item::Clean,
             (2, 2) => Item::Compact(take_number(rest)?),
             (3, 1) => Item::Put { key: take_bytes(rest)?, value: take_bytes(rest)? },
@@ -62,13 +60,19 @@ pub(super) fn decode(mut rest: &[u8]) -> Option<Vec<(u64, Item)>> {
     rest.is_empty().then_some(items)
 }
 
-fn take_entries(rest: &mut &[u8], count: u64, offset: &mut u32) -> Option<Item> {
-    let first = take_number(rest).filter(|first| first.checked_add(count).is_some())?;
-    let take_place = |_| {
-        let end = u32::try_from(take_number(rest)?).ok().filter(|end| end >= offset)?;
-        Some(Place { range: mem::replace(offset, end)..end, fingerprint: None })
-    };
-    Some(Item::Entries { first, places: (0..count).map(take_place).collect::<Option<_>>()? })
+fn take_entries<'a>(rest: &mut &'a [u8], count: u64, offset: &mut u32) -> Option<Entries<'a>> {
+    let first = take_number(rest)?;
+    let start = *offset;
+    let ends = *rest;
+    for _ in 0..count {
+        *offset = take_offset(rest).filter(|end| end >= offset)?;
+    }
+    let indexes = first..first.checked_add(count)?;
+    Some(Entries { indexes, start, ends: &ends[..ends.len() - rest.len()] })
+}
+
+fn take_offset(rest: &mut &[u8]) -> Option<u32> {
+    u32::try_from(take_number(rest)?).ok()
 }
 
 fn take_number(rest: &mut &[u8]) -> Option<u64> {
@@ -83,7 +87,7 @@ fn take_number(rest: &mut &[u8]) -> Option<u64> {
     None
 }
 
-fn take_bytes(rest: &mut &[u8]) -> Option<Vec<u8>> {
+fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = usize::try_from(take_number(rest)?).ok()?;
-    rest.split_off(..len).map(<[u8]>::to_vec)
+    rest.split_off(..len)
 }

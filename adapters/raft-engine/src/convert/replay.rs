@@ -16,16 +16,29 @@ use std::{
 
 use super::{
     error::{Result, damaged},
-    file::{Batch, Block, FilePosition, Reader},
-    items::{Item, Place},
+    file::{Batch, Reader},
+    items::{Entries, Item},
 };
 use crate::batch::RESERVED_KEY;
+
+/// The position of a file among those of the rewrite queue, followed by those of the append queue.
+pub(super) type FilePosition = u32;
+
+/// Identifies the entries of one batch. Blocks compare in the order of the replay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Block {
+    pub(super) file: FilePosition,
+    pub(super) offset: u64,
+    pub(super) len: u32,
+}
 
 /// Where an entry is stored.
 #[derive(Debug)]
 pub(super) struct Location {
     pub(super) block: Block,
-    pub(super) place: Place,
+    pub(super) place: Range<u32>,
+    /// The entry's [`fingerprint`], if it is readable and both queues may have it.
+    fingerprint: Option<NonZeroU64>,
 }
 
 /// The contents of a region.
@@ -40,84 +53,99 @@ pub(super) struct Region {
 
 pub(super) type Regions = BTreeMap<u64, Region>;
 
+/// An item that no longer depends on the bytes of its batch.
+enum Change {
+    Entries(u64, Vec<Location>),
+    Clean,
+    Compact(u64),
+    Put(Vec<u8>, (Vec<u8>, FilePosition)),
+    Delete(Vec<u8>),
+}
+
 #[derive(Default)]
 pub(super) struct Replay {
-    pub(super) rewritten: Regions,
+    rewritten: Regions,
     appended: Regions,
-    /// The batches of the unfinished *atomic groups*, which are rewrites of several batches, by id.
-    unfinished: HashMap<u64, Vec<Batch>>,
+    /// The changes of the unfinished *atomic groups*, which are rewrites of several batches, by id.
+    unfinished: HashMap<u64, Vec<(u64, Change)>>,
     /// The first append file that deletes a key or a region of the rewrite queue.
     first_deletion: Option<FilePosition>,
 }
 
 impl Replay {
     /// Applies a batch of the rewrite queue.
-    pub(super) fn rewrite(&mut self, reader: &mut Reader, mut batch: Batch) -> Result<()> {
+    pub(super) fn rewrite(
+        &mut self,
+        reader: &mut Reader,
+        block: Block,
+        batch: &Batch<'_>,
+    ) -> Result<()> {
         const BEGIN: u8 = 0;
         const END: u8 = 2;
-        add_fingerprints(reader, &mut batch)?;
+        let bytes = reader.block(block.offset, block.len)?;
+        let mut changes: Vec<_> = changes_of(batch, block, bytes.as_deref()).collect();
         let group = batch.items.iter().find_map(|(id, item)| match item {
-            Item::Put { key, value } if key == RESERVED_KEY && value.len() == 1 => {
-                Some((*id, value[0]))
-            }
+            Item::Put { key: RESERVED_KEY, value: [status] } => Some((*id, *status)),
             _ => None,
         });
-        let Some((id, status)) = group else {
-            apply_all(&mut self.rewritten, batch);
-            return Ok(());
-        };
-        let earlier = self.unfinished.remove(&id);
-        let earlier = if status == BEGIN { Some(Vec::new()) } else { earlier };
-        // A purge has deleted the start of this group, so all of it is obsolete.
-        let Some(mut all) = earlier else { return Ok(()) };
-        all.push(batch);
-        if status == END {
-            all.into_iter().for_each(|batch| apply_all(&mut self.rewritten, batch));
-        } else {
-            self.unfinished.insert(id, all);
+        if let Some((id, status)) = group {
+            let earlier = self.unfinished.remove(&id);
+            let earlier = if status == BEGIN { Some(Vec::new()) } else { earlier };
+            // A purge has deleted the start of this group, so all of it is obsolete.
+            let Some(mut all) = earlier else { return Ok(()) };
+            all.append(&mut changes);
+            if status != END {
+                self.unfinished.insert(id, all);
+                return Ok(());
+            }
+            changes = all;
         }
+        changes.into_iter().for_each(|(id, change)| apply(&mut self.rewritten, id, change));
         Ok(())
     }
 
     /// Applies a batch of the append queue.
-    pub(super) fn append(&mut self, reader: &mut Reader, mut batch: Batch) -> Result<()> {
-        let may_have_copy = |(id, item): &(u64, Item)| match (item, self.rewritten.get(id)) {
-            (Item::Entries { first, places }, Some(old)) => {
-                *first < old.indexes().end && old.first < first + places.len() as u64
-            }
-            _ => false,
-        };
-        if batch.items.iter().any(may_have_copy) {
-            add_fingerprints(reader, &mut batch)?;
-        }
-        for (id, item) in batch.items {
-            if let Item::Entries { first, .. } = item
+    pub(super) fn append(
+        &mut self,
+        reader: &mut Reader,
+        block: Block,
+        batch: &Batch<'_>,
+    ) -> Result<()> {
+        let may_have_copy = batch.items.iter().any(|(id, item)| {
+            let (Item::Entries(new), Some(old)) = (item, self.rewritten.get(id)) else {
+                return false;
+            };
+            new.indexes.start < old.indexes().end && old.first < new.indexes.end
+        });
+        let bytes = if may_have_copy { reader.block(block.offset, block.len)? } else { None };
+        for (id, change) in changes_of(batch, block, bytes.as_deref()) {
+            if let Change::Entries(first, _) = change
                 && let Some(region) = self.appended.get(&id)
                 && !region.entries.is_empty()
                 && first > region.indexes().end
             {
                 let why = format!("region {id} lacks the entries before {first}");
-                return Err(damaged(&reader.path, batch.block.offset, &why));
+                return Err(damaged(&reader.path, block.offset, &why));
             }
-            self.drop_rewritten(id, &item, batch.block.file);
-            apply(&mut self.appended, id, item, batch.block);
+            self.drop_rewritten(id, &change, block.file);
+            apply(&mut self.appended, id, change);
         }
         Ok(())
     }
 
-    fn drop_rewritten(&mut self, id: u64, item: &Item, file: FilePosition) {
+    fn drop_rewritten(&mut self, id: u64, change: &Change, file: FilePosition) {
         let Some(region) = self.rewritten.get_mut(&id) else { return };
-        let has_deleted = match item {
-            Item::Clean => self.rewritten.remove(&id).is_some(),
-            Item::Delete { key } => region.values.remove(key).is_some(),
-            Item::Compact(index) => {
+        let has_deleted = match change {
+            Change::Clean => self.rewritten.remove(&id).is_some(),
+            Change::Delete(key) => region.values.remove(key).is_some(),
+            Change::Compact(index) => {
                 let repeats = region.compacted_in.is_some() && *index >= region.first;
                 if region.compact(*index) || repeats {
                     region.compacted_in = Some(file);
                 }
                 false
             }
-            Item::Entries { .. } | Item::Put { .. } => false,
+            Change::Entries(..) | Change::Put(..) => false,
         };
         if has_deleted {
             self.first_deletion.get_or_insert(file);
@@ -149,7 +177,7 @@ impl Region {
     }
 
     /// The number of entries before `index`.
-    pub(super) fn count_before(&self, index: u64) -> usize {
+    fn count_before(&self, index: u64) -> usize {
         let count = usize::try_from(index.saturating_sub(self.first)).unwrap_or(usize::MAX);
         count.min(self.entries.len())
     }
@@ -164,7 +192,7 @@ impl Region {
     }
 
     /// Returns whether it has dropped an entry.
-    pub(super) fn compact(&mut self, index: u64) -> bool {
+    fn compact(&mut self, index: u64) -> bool {
         let count = self.count_before(index);
         self.entries.drain(..count);
         self.entries.shrink_to(4 * self.entries.len());
@@ -177,8 +205,8 @@ impl Region {
     fn oldest_needed(&self, rewritten: &Self) -> Option<FilePosition> {
         let truncates = self.indexes().end < rewritten.indexes().end;
         let lacks_copy = |(index, entry): &(u64, &Location)| {
-            let copy = rewritten.entry(*index).and_then(|copy| copy.place.fingerprint);
-            truncates || copy.is_none() || copy != entry.place.fingerprint
+            let copy = rewritten.entry(*index).and_then(|copy| copy.fingerprint);
+            truncates || copy.is_none() || copy != entry.fingerprint
         };
         let entry = self.indexes().zip(&self.entries).find(lacks_copy);
         let values = self.values.iter().filter(|(key, (value, _))| {
@@ -189,40 +217,46 @@ impl Region {
     }
 }
 
-pub(super) fn apply_all(regions: &mut Regions, Batch { block, items }: Batch) {
-    items.into_iter().for_each(|(id, item)| apply(regions, id, item, block));
-}
-
-fn apply(regions: &mut Regions, id: u64, item: Item, block: Block) {
-    if matches!(&item, Item::Put { key, .. } | Item::Delete { key } if key == RESERVED_KEY) {
-        return;
-    }
+fn apply(regions: &mut Regions, id: u64, change: Change) {
     let region = regions.entry(id).or_default();
-    match item {
-        Item::Entries { first, places } => {
-            region.append(first, places.into_iter().map(|place| Location { block, place }))
-        }
-        Item::Clean => _ = regions.remove(&id),
-        Item::Compact(index) => _ = region.compact(index),
-        Item::Put { key, value } => _ = region.values.insert(key, (value, block.file)),
-        Item::Delete { key } => _ = region.values.remove(&key),
+    match change {
+        Change::Entries(first, entries) => region.append(first, entries),
+        Change::Clean => _ = regions.remove(&id),
+        Change::Compact(index) => _ = region.compact(index),
+        Change::Put(key, value) => _ = region.values.insert(key, value),
+        Change::Delete(key) => _ = region.values.remove(&key),
     }
 }
 
-/// Reads the entries of a batch, and gives each its fingerprint unless they are damaged.
-fn add_fingerprints(reader: &mut Reader, batch: &mut Batch) -> Result<()> {
-    let Some(bytes) = reader.block(batch.block)? else { return Ok(()) };
-    for (_, item) in &mut batch.items {
-        if let Item::Entries { places, .. } = item {
-            places.iter_mut().for_each(|it| it.fingerprint = fingerprint(payload(&bytes, it)));
-        }
-    }
-    Ok(())
+/// The changes of a batch. The entries get fingerprints if there are the `bytes` of the block.
+fn changes_of(
+    batch: &Batch<'_>,
+    block: Block,
+    bytes: Option<&[u8]>,
+) -> impl Iterator<Item = (u64, Change)> {
+    let locate = move |place: Range<u32>| {
+        let fingerprint = bytes.and_then(|bytes| fingerprint(payload(bytes, &place)));
+        Location { block, place, fingerprint }
+    };
+    let locate_all = move |entries: &Entries<'_>| entries.places().map(locate).collect();
+    batch.items.iter().filter_map(move |(id, item)| {
+        let change = match item {
+            Item::Put { key: RESERVED_KEY, .. } | Item::Delete { key: RESERVED_KEY } => {
+                return None;
+            }
+            Item::Entries(entries) => Change::Entries(entries.indexes.start, locate_all(entries)),
+            Item::Clean => Change::Clean,
+            Item::Compact(index) => Change::Compact(*index),
+            Item::Put { key, value } => Change::Put(key.to_vec(), (value.to_vec(), block.file)),
+            Item::Delete { key } => Change::Delete(key.to_vec()),
+        };
+        Some((*id, change))
+    })
 }
 
 /// An entry of a block, whose length `Reader::block` has checked.
-pub(super) fn payload<'a>(block: &'a [u8], place: &Place) -> &'a [u8] {
-    &block[place.range.start as usize..place.range.end as usize]
+pub(super) fn payload<'a>(block: &'a [u8], place: &Range<u32>) -> &'a [u8] {
+    &block[place.start as usize..place.end as usize]
 }
 
 /// Stands for the bytes of an entry. A CRC would be the same for all that end in their own CRC.
@@ -243,7 +277,7 @@ mod tests {
         let region = |file, id| {
             let fingerprint = fingerprint(&Payloads::colliding(1).distinct(id, 40));
             let block = Block { file, offset: 0, len: 40 };
-            let entries = [Location { block, place: Place { range: 0..40, fingerprint } }].into();
+            let entries = [Location { block, place: 0..40, fingerprint }].into();
             Region { first: 1, entries, ..Region::default() }
         };
         assert_eq!(region(5, 1).oldest_needed(&region(0, 1)), None);

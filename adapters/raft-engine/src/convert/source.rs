@@ -18,10 +18,10 @@ use std::{
 
 use super::{
     error::{Result, SourceError, damaged, io_error},
-    file::{Batch, Block, FilePosition, QueueFile, Reader},
-    gap::{Gap, Remains},
+    file::{Batch, QueueFile, Reader},
+    gap::{self, Gap, Remains},
     progress::Progress,
-    replay::{Region, Regions, Replay, payload},
+    replay::{Block, FilePosition, Region, Regions, Replay, payload},
     tail,
 };
 use crate::{
@@ -46,7 +46,12 @@ pub struct Source {
     /// The block that was read last, with its file and its bytes.
     cached: Cell<Option<(Block, Reader, Vec<u8>)>>,
     /// Prevents the node that owns the source from starting.
-    _locks: Vec<FileLock>,
+    _locks: Vec<SourceLock>,
+}
+
+/// The result of [`lock`], which is released on drop.
+pub struct SourceLock {
+    _lock: FileLock,
 }
 
 impl Source {
@@ -73,12 +78,13 @@ impl Source {
         let mut progress = Progress::start("reading raft-engine's files", count as u64);
         let mut remains = Remains::read(&stale, &mut progress);
         let mut replay = Replay::default();
-        let next =
-            scan(rewritten, 0, &mut progress, |reader, batch| replay.rewrite(reader, batch))?;
-        remains.drop_copied(&replay.rewritten);
-        let end = scan(appended, next, &mut progress, |reader, batch| {
-            remains.supersede(&batch);
-            replay.append(reader, batch)
+        let next = scan(rewritten, 0, &mut progress, |reader, block, batch| {
+            batch.items.iter().for_each(|(region, item)| remains.rewrite(*region, item));
+            replay.rewrite(reader, block, batch)
+        })?;
+        let end = scan(appended, next, &mut progress, |reader, block, batch| {
+            batch.items.iter().for_each(|(region, item)| remains.supersede(*region, item));
+            replay.append(reader, block, batch)
         })?;
         let gap = remains.into_gap(&stale);
         // Every open of raft-engine creates a `.rewrite` file, and no purge deletes the last one.
@@ -157,7 +163,7 @@ impl Source {
             }
             _ => (Reader::open(&self.files[block.file as usize], false)?, None),
         };
-        let bytes = if bytes.is_some() { bytes } else { reader.block(block)? };
+        let bytes = if bytes.is_some() { bytes } else { reader.block(block.offset, block.len)? };
         let Some(bytes) = bytes else {
             let why = format!("entry {index} of region {region} is damaged");
             return Err(damaged(&reader.path, block.offset, &why));
@@ -184,15 +190,16 @@ impl Source {
 /// Splits a queue into the files that raft-engine ignores and those that it replays.
 fn split_at_gap(files: &[QueueFile]) -> Result<(&[QueueFile], &[QueueFile])> {
     // raft-engine repeats a number only if a full disk has left the first such file without data.
-    let has_data =
-        |file: &QueueFile| Reader::open(file, true).is_ok_and(|reader| !reader.is_at_end());
-    let is_repeated =
-        |pair: &&[QueueFile; 2]| pair[0].number == pair[1].number && pair.iter().all(has_data);
-    if let Some([file, next]) = files.array_windows().find(is_repeated) {
-        return Err(SourceError::NotInOrder { file: file.path.clone(), next: next.path.clone() });
+    let has_data = |file| Reader::open(file, true).is_ok_and(|reader| !reader.is_at_end());
+    match files
+        .windows(2)
+        .find(|pair| pair[0].number == pair[1].number && pair.iter().all(has_data))
+    {
+        Some([file, next]) => {
+            Err(SourceError::NotInOrder { file: file.path.clone(), next: next.path.clone() })
+        }
+        _ => Ok(files.split_at(gap::last_run_start(files))),
     }
-    let is_gap = |[file, next]: &[QueueFile; 2]| file.number.checked_add(1) != Some(next.number);
-    Ok(files.split_at(files.array_windows().rposition(is_gap).map_or(0, |before| before + 1)))
 }
 
 /// Calls `each` for the batches of a queue that starts at `position`. Returns the position after it.
@@ -200,26 +207,29 @@ fn scan(
     files: &[QueueFile],
     mut position: FilePosition,
     progress: &mut Progress,
-    mut each: impl FnMut(&mut Reader, Batch) -> Result<()>,
+    mut each: impl FnMut(&mut Reader, Block, &Batch<'_>) -> Result<()>,
 ) -> Result<FilePosition> {
+    let mut footer = Vec::new();
     for file in files {
         let is_last = Some(file) == files.last();
         let mut reader = Reader::open(file, is_last)?;
         let mut last_block = None;
-        while let Some(batch) = reader.next_batch(position)? {
-            last_block = Some(batch.block);
-            each(&mut reader, batch)?;
+        while let Some(batch) = reader.next_batch(&mut footer)? {
+            let block = Block { file: position, offset: batch.offset, len: batch.block_len() };
+            each(&mut reader, block, &batch)?;
+            last_block = Some(block);
         }
+        let end = reader.end;
         if is_last {
-            tail::check(&mut reader)?;
+            tail::check(&mut reader, end)?;
             // A power cut can keep the footer of the last batch and lose its entries.
-            if let Some(block @ Block { offset, .. }) = last_block
-                && reader.block(block)?.is_none()
+            if let Some(Block { offset, len, .. }) = last_block
+                && reader.block(offset, len)?.is_none()
             {
                 return Err(SourceError::LastBatchDamaged { file: reader.path, offset });
             }
         } else if !reader.is_at_end() {
-            return Err(damaged(&file.path, reader.end, "a batch is damaged"));
+            return Err(damaged(&file.path, end, "a batch is damaged"));
         }
         position += 1;
         progress.advance(1);
@@ -244,8 +254,9 @@ fn list(from: &[&Path]) -> Result<[Vec<QueueFile>; 3]> {
         }
     }
     if queues[0].is_empty() {
-        let dir = from.first().map(|dir| dir.to_path_buf()).unwrap_or_default();
-        return Err(SourceError::NoSource(dir));
+        return Err(SourceError::NoSource(
+            from.first().map(|dir| dir.to_path_buf()).unwrap_or_default(),
+        ));
     }
     // As in raft-engine, equal numbers stay in the order of their directories.
     queues.iter_mut().for_each(|files| files.sort_by_key(|file| file.number));
@@ -257,14 +268,14 @@ fn list(from: &[&Path]) -> Result<[Vec<QueueFile>; 3]> {
 ///
 /// # Errors
 /// `InUse`, `Io`.
-pub fn lock(dir: &Path) -> Result<Option<FileLock>> {
+pub fn lock(dir: &Path) -> Result<Option<SourceLock>> {
     let path = dir.join(LOCK);
     let file = match File::open(&path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(|e| io_error(&path, e))?,
     };
     match file.try_lock_shared() {
-        Ok(()) => Ok(Some(FileLock(file))),
+        Ok(()) => Ok(Some(SourceLock { _lock: FileLock(file) })),
         Err(TryLockError::WouldBlock) => Err(SourceError::InUse(dir.to_owned())),
         Err(TryLockError::Error(e)) => Err(io_error(&path, e)),
     }

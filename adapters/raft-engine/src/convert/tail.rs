@@ -8,12 +8,11 @@ use super::{
     file::{CHECKSUM_LEN, Header, Reader, decode_footer},
 };
 
-/// Fails if the data after the batches that were read may include a synced batch.
+/// Fails if the data from `offset` on may include a synced batch.
 ///
 /// # Errors
 /// `Corrupt`, `LastBatchDamaged`; `Io`.
-pub(super) fn check(reader: &mut Reader) -> Result<()> {
-    let offset = reader.end;
+pub(super) fn check(reader: &mut Reader, offset: u64) -> Result<()> {
     let tail = reader.read(offset, u64::MAX)?;
     let file = reader.path.clone();
     let own = reader.signature;
