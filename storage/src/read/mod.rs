@@ -31,6 +31,7 @@ pub(crate) mod published;
 mod recent;
 pub(crate) mod replay;
 pub(crate) mod runs;
+pub(crate) mod scanned;
 
 use std::{ops::Range, sync::Arc};
 

@@ -124,11 +124,11 @@ fn reject(segment: &Segment, at: &FoundBatch) -> io::Result<()> {
 pub(super) struct SectionRun<'a> {
     pub(super) number: GroupNumber,
     pub(super) run: EntryRun<'a>,
-    is_rewritten: bool,
+    pub(super) is_rewritten: bool,
     /// The entries that no later section of the batch replaces.
     pub(super) indexes: Range<Index>,
     segment: SegmentId,
-    offset: u64,
+    pub(super) offset: u64,
     seq: u64,
 }
 

@@ -2,7 +2,6 @@
 
 mod batches;
 mod replaced;
-mod rewrites;
 mod unwritten;
 
 use std::{

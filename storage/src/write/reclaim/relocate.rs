@@ -92,7 +92,7 @@ impl SealedEntries {
 /// memory than a small log takes space, as compressed ones can.
 fn read_all(core: &Core, version: &Arc<Version>, indexes: Range<Index>) -> Option<StoredEntries> {
     let len_max = 2 * small_len_max(&core.options);
-    let stored = read_stored(&core.group0, version, indexes.clone(), len_max);
+    let stored = read_stored(&core.group0, version, indexes.clone(), len_max, None);
     (stored.entries().len() as u64 == indexes.end - indexes.start).then_some(stored)
 }
 

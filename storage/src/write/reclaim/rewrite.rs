@@ -50,6 +50,7 @@ use crate::{
         faulty::{FaultCause, FaultRecord},
         live_batches::{BATCH_GROUPS_MAX, WindowScan},
         published::PublishedLog,
+        scanned::ScannedEntries,
     },
     segment::Segment,
     space::{SegmentUsage, Usage},
@@ -73,6 +74,8 @@ const ABANDONED_COST: u64 = 512;
 /// A scan of this many bytes takes about as long as reading one group's scattered entries. A segment
 /// is scanned once reading the groups in turn has taken as long as the scan will.
 const SCAN_BYTES_PER_ITEM: u64 = 256 << 10;
+/// The entries of a scan use at most the segment size divided by this number.
+const SCAN_MEMORY_DIVISOR: u64 = 4;
 
 /// The number of attempts to read an entry before it is abandoned, and the time between them.
 const TRIES: u32 = 10;
@@ -111,7 +114,7 @@ struct Progress {
     /// The group that was rewritten last.
     group: GroupNumber,
     item_count: u64,
-
+    scanned: Option<ScannedEntries>,
     /// The live bytes that the planner expects, and those that are rewritten so far.
     expected: u64,
     written: u64,
@@ -131,8 +134,12 @@ impl Progress {
     fn next_batch(&mut self, core: &Core, max: u64) -> Result<Option<RewriteBatch>> {
         if self.pending.is_empty()
             && let Some(segment) =
-                file_of(core, self.segment).filter(|it| self.is_scanned(core, it))
+                file_of(core, self.segment).filter(|it| it.header.encoding == Encoding::Packed)
+            && let Some(sealed) = segment.sealed()
+            && (core.is_in_pass()
+                || self.expected.max(self.written) >= sealed.len / BY_GROUP_DIVISOR)
         {
+            self.scanned = None;
             let keep_going = || !core.worker_wake.is_stopped();
             let window = self.position.next_window(&segment, &core.logs(), max, keep_going)?;
             self.pending = RewriteBatch::shortest(core, window)?;
@@ -152,6 +159,11 @@ impl Progress {
 
     /// Reads the next batch, starting at the group that was rewritten last.
     fn read(&mut self, core: &Core, max: u64) -> Vec<RewriteItem> {
+        if !self.scanned.as_ref().is_some_and(|it| it.reaches(self.segment, self.group)) {
+            // Free the last scan's memory before the next one.
+            self.scanned = None;
+            self.scanned = self.scan_if_due(core);
+        }
         let mut items = read_items(core, self, max);
         if items.is_empty() && self.group > 0 {
             self.group = 0;
@@ -165,17 +177,19 @@ impl Progress {
         items
     }
 
-    /// Whether the segment is read in windows, and not group by group. A pass has planned only for
-    /// one run of each group, unless the segment is packed.
-    fn is_scanned(&self, core: &Core, segment: &Segment) -> bool {
-        let Some(sealed) = segment.sealed() else { return false };
-        if segment.header.encoding == Encoding::Packed {
-            return core.is_in_pass()
-                || self.expected.max(self.written) >= sealed.len / BY_GROUP_DIVISOR;
+    /// Scans the segment for the remaining groups, if it has many and is not damaged. Windows would
+    /// give each group a run per window, so that short entries would stay as scattered as they are.
+    fn scan_if_due(&self, core: &Core) -> Option<ScannedEntries> {
+        let segment_len = core.segment_len();
+        if self.item_count <= 1 + segment_len / SCAN_BYTES_PER_ITEM {
+            return None;
         }
-        self.item_count > 1 + core.segment_len() / SCAN_BYTES_PER_ITEM
-            && !core.is_in_pass()
-            && !segment.is_suspect()
+        let segment = file_of(core, self.segment).filter(|segment| !segment.is_suspect())?;
+        let logs = core.logs();
+        let remaining = &logs[logs.partition_point(|log| log.number < self.group)..];
+        let memory_max = usize::try_from(segment_len / SCAN_MEMORY_DIVISOR).unwrap_or(usize::MAX);
+        let keep_going = || !core.worker_wake.is_stopped();
+        Some(ScannedEntries::scan(&segment, remaining, memory_max, keep_going))
     }
 }
 
@@ -346,7 +360,7 @@ fn read_items(core: &Core, progress: &Progress, max: u64) -> Vec<RewriteItem> {
         // An unreadable entry retains this segment and all later ones until it is abandoned.
         // The count is limited too, because empty entries do not use up the byte limit.
         let end = end.min(start.saturating_add(BATCH_ENTRIES_MAX.max(max / ENTRY_COST)));
-        let mut stored = read_stored(&log, &version, start..end, left);
+        let mut stored = read_stored(&log, &version, start..end, left, progress.scanned.as_ref());
         let mut cached_copy =
             |index| log.read_cached_copy(&*core.fs, (&version, index), &mut last_batch);
         if stored.entries().is_empty() {
@@ -394,9 +408,18 @@ pub(super) fn read_stored(
     version: &Arc<Version>,
     indexes: Range<Index>,
     max: u64,
+    scanned: Option<&ScannedEntries>,
 ) -> StoredEntries {
-    let entries = Entries::new(Arc::clone(log), Arc::clone(version), indexes, max);
-    take_within(log, entries.stored().map_while(Result::ok), max, 0)
+    let mut unscanned = None;
+    let entries = indexes.clone().map_while(|index| {
+        // Once the reader has started, it supplies all remaining entries in order.
+        let scanned = scanned.filter(|_| unscanned.is_none());
+        let read =
+            || Entries::new(Arc::clone(log), Arc::clone(version), index..indexes.end, max).stored();
+        let found = scanned.and_then(|scanned| scanned.get(log, version, index));
+        found.or_else(|| unscanned.get_or_insert_with(read).next()?.ok())
+    });
+    take_within(log, entries, max, 0)
 }
 
 /// Takes the first of `entries`, and more while their payloads, each with `overhead`, fit in `max`.

@@ -1,9 +1,8 @@
-//! Rewrites of many interleaved groups, which scan their segment.
-
 use std::sync::Arc;
 
 use hardlog_effort::payloads::Payloads;
 
+use super::ScannedEntries;
 use crate::{
     Batch, Entry, Groups, Log, Options,
     fs::{
@@ -14,6 +13,8 @@ use crate::{
 };
 
 const GROUPS: u64 = 40;
+/// Room for the entries of only some of the groups.
+const MEMORY_MAX: usize = 48 << 10;
 
 fn create() -> (SimFs, Groups, Vec<Log>) {
     let fs = SimFs::new(1);
@@ -77,12 +78,12 @@ fn a_rewrite_of_interleaved_groups_needs_fewer_reads_than_entries() {
 
 #[test]
 fn an_entry_that_was_replaced_in_the_same_term_is_never_returned() {
-    let (fs, groups, mut logs) = create();
+    let (_, groups, mut logs) = create();
     let mut rng = Rng::new(2);
     let id = write(&groups, &mut logs, 12, |batch, next| {
         batch.append([entry(next, &mut rng)]);
         match rng.below(6) {
-            // Replace the entry in its own batch, by a run that is short or long.
+            // Replace the entry in its own batch, by a run that is short or too long to collect.
             0 => batch.trim_tail(next).append([entry(next, &mut rng)]),
             1 => batch.trim_tail(next).append((next..next + 17).map(|i| entry(i, &mut rng))),
             2 if next > 1 => {
@@ -92,15 +93,27 @@ fn an_entry_that_was_replaced_in_the_same_term_is_never_returned() {
             _ => batch,
         };
     });
-    // These replacements are in the next segment.
-    for log in &mut logs[35..] {
+    let wal = groups.engine.wal();
+    let segment = wal.sealed_segments().into_iter().find(|segment| segment.id() == id).unwrap();
+    let scanned = ScannedEntries::scan(&segment, &wal.logs(), MEMORY_MAX, || true);
+    // These replacements follow the scan.
+    for log in &mut logs[..5] {
         let last = log.next_log_index() - 1;
         log.write(Batch::new().trim_tail(last).append([entry(last, &mut rng)])).unwrap();
     }
-    let before = contents(&logs);
-    rewrite(&fs, &groups, id);
-    assert!(groups.list().iter().all(|group| group.oldest != Some(id)));
-    assert_eq!(contents(&logs), before);
+    let mut collected = 0;
+    for (log, entries) in logs.iter().zip(contents(&logs)) {
+        let published = log.reader().published;
+        for entry in entries {
+            if let Some(stored) = scanned.get(&published, &published.version(), entry.id.index) {
+                assert_eq!(stored.entry, entry);
+                collected += 1;
+            }
+        }
+    }
+    assert!(collected > 50, "{collected}");
+    assert!(scanned.memory_use <= MEMORY_MAX);
+    assert!(scanned.reaches(id, 1) && !scanned.reaches(id, 40));
 }
 
 #[test]
@@ -120,4 +133,22 @@ fn a_corrupt_payload_is_not_rewritten_and_does_not_hold_back_other_groups() {
     let retaining = groups.list().into_iter().filter(|group| group.oldest == Some(segment));
     assert_eq!(retaining.map(|group| group.key).collect::<Vec<_>>(), [30]);
     assert!(logs[30].at(10).is_err());
+}
+
+#[test]
+fn a_rewrite_gives_each_of_very_many_groups_one_run() {
+    const COUNT: u64 = 1000;
+    const ROUNDS: u64 = 80;
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(16 << 20).background(false);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut logs = groups.add_all(0..COUNT).unwrap();
+    let id = write(&groups, &mut logs, ROUNDS, |batch, next| {
+        batch.append([Entry::new(next, 1, vec![7; 8])]);
+    });
+    let position = || groups.engine.wal().writer().stream.offsets().end();
+    let before = position();
+    rewrite(&fs, &groups, id);
+    let headers_len = position() - before - COUNT * ROUNDS * 16;
+    assert!(headers_len < 2 * COUNT * crate::batch::RUN_LEN, "{headers_len}");
 }
