@@ -64,7 +64,7 @@ impl Slots {
     /// Estimates the memory of the list and its values, outside of `Self`.
     #[inline]
     pub(crate) fn allocated_len(&self) -> usize {
-        let list_len = if self.0.spilled() { size_of_val(&*self.0) } else { 0 };
+        let list_len = if self.len() > 1 { size_of_val(&*self.0) } else { 0 };
         list_len + self.values().map(|slot| slot.value.allocated_len()).sum::<usize>()
     }
 }

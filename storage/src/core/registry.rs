@@ -21,7 +21,6 @@ use crate::{
         },
     },
     cpu::prefetch::prefetch_at,
-    cpu::yielding::yield_if_due,
     group::{Effect, GroupList, Version},
     layout::SegmentId,
     read::published::{PublishedLog, ReadShared},
@@ -37,23 +36,6 @@ pub(crate) type Logs = Arc<Vec<Arc<PublishedLog>>>;
 
 /// Groups in the order of their numbers, each with one of its versions.
 pub(crate) type GroupVersions = Vec<(Arc<PublishedLog>, Arc<Version>)>;
-
-/// Yields the groups, and starts to load each few of them before they are rotated or dropped.
-pub(crate) fn prefetched(
-    groups: GroupVersions,
-) -> impl Iterator<Item = (Arc<PublishedLog>, Arc<Version>)> {
-    const RUN_LEN: usize = 16;
-    let mut rest = groups.into_iter();
-    (0..rest.len()).map_while(move |at| {
-        if at.is_multiple_of(RUN_LEN) {
-            yield_if_due();
-            let run = rest.as_slice().iter().take(RUN_LEN);
-            run.clone().for_each(|(log, _)| log.prefetch());
-            Version::prefetch_for_rotation(run.map(|(_, version)| version));
-        }
-        rest.next()
-    })
-}
 
 /// The oldest sealed segment with a live entry of `logs`, or `limit` if that is older.
 pub(crate) fn oldest_live(logs: &Logs, limit: SegmentId) -> SegmentId {

@@ -39,14 +39,6 @@ pub(crate) fn prefetch_at(address: usize, len: usize) {
     prefetch_line(ptr::without_provenance(address.wrapping_add(len - 1)));
 }
 
-/// Starts to load all of `items`.
-#[inline(always)]
-pub(crate) fn prefetch_slice<T>(items: &[T]) {
-    for offset in (0..size_of_val(items)).step_by(LINE_LEN) {
-        prefetch_line(items.as_ptr().cast::<u8>().wrapping_add(offset));
-    }
-}
-
 #[cfg(target_arch = "x86_64")]
 #[expect(unsafe_code, reason = "the instruction has no safe wrapper; see the SAFETY comment")]
 #[inline(always)]

@@ -33,10 +33,7 @@ mod table;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-pub(crate) use self::{
-    row::{IndexRow, ROW_BYTES},
-    table::Level,
-};
+pub(crate) use self::row::{IndexRow, ROW_BYTES};
 use crate::{
     batch::change::AppendedRun,
     entry::{EntryId, Index, Term},
@@ -254,14 +251,12 @@ impl EntryIndex {
     /// `Io` or `Corrupt` if the rows of the segment cannot be loaded.
     pub(crate) fn find(&self, index: Index, next: Index) -> Result<Option<RowLocation<'_>>> {
         if let Some((segment, run)) = self.rewritten.at(index) {
-            let row = IndexRow::truncated(run.first.index, run.offset);
-            let sealed = segment.id() != self.active.id();
             return Ok(Some(RowLocation {
                 segment,
-                row,
+                row: IndexRow::truncated(run.first.index, run.offset),
                 end: None,
                 next: run.next,
-                sealed,
+                sealed: segment.id() != self.active.id(),
                 is_rewritten: true,
                 seq_max: u64::MAX,
             }));
@@ -422,25 +417,6 @@ impl EntryIndex {
     #[inline(always)]
     pub(super) fn continues_last_run(&self, id: EntryId) -> bool {
         self.last_run == Some((id.term, id.tag))
-    }
-
-    /// Starts to load one level of what [`Self::live_bytes`] needs.
-    pub(crate) fn prefetch_for_measurement(&self, level: Level) {
-        self.sealed.prefetch(level);
-        self.runs.prefetch(level);
-    }
-
-    /// Starts to load one level of what [`Self::rotate`], [`Self::active_index`] and a drop need.
-    pub(super) fn prefetch_for_rotation(&self, level: Level) {
-        self.sealed.prefetch(level);
-        self.runs.prefetch(level);
-        self.active_rows.prefetch(level);
-    }
-
-    /// Starts to load what the next append needs beside this index.
-    #[inline(always)]
-    pub(super) fn prefetch_for_append(&self) {
-        self.active_rows.prefetch_for_append();
     }
 
     pub(super) fn end(&self) -> IndexEnd {

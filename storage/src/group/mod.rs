@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use self::{
     format::ReplayedChange,
-    index::{EntryIndex, Level, SegmentIndex},
+    index::{EntryIndex, SegmentIndex},
     rules::{can_follow, index_changes, plan, plan_ops, resolve_trims},
 };
 pub(crate) use crate::space::SpaceClass;
@@ -33,7 +33,6 @@ use crate::{
         state::LogState,
         vectored::EncodedBatch,
     },
-    cpu::prefetch::prefetch_shared,
     entry::Index,
     envelope::BlockCompressor,
     error::Result,
@@ -206,9 +205,6 @@ impl PlannedBatch {
             let ops = resolve_trims(part.ops, &before)?;
             let effect = self.effects.push_mut(Effect::none(&before));
             let class = effect.plan(&before, &ops)?;
-            if parts.len() > 1 {
-                before.index.prefetch_for_append();
-            }
             if effect.needs_marker(part) {
                 self.marker = Some(Vec::new());
             }
@@ -336,14 +332,6 @@ impl Version {
     #[inline(always)]
     pub(crate) fn is_active(&self, segment: &Arc<Segment>) -> bool {
         self.index.is_active(segment)
-    }
-
-    /// Starts to load what it takes to rotate, copy or drop a few dozen versions.
-    pub(crate) fn prefetch_for_rotation<'a>(versions: impl Iterator<Item = &'a Arc<Self>> + Clone) {
-        versions.clone().for_each(prefetch_shared);
-        for level in [Level::Root, Level::Items, Level::Targets] {
-            versions.clone().for_each(|version| version.index.prefetch_for_rotation(level));
-        }
     }
 
     /// Makes `next` the active segment.

@@ -6,10 +6,8 @@ use std::{
 };
 
 use crate::{
-    core::{
-        Core, Writer,
-        registry::{GroupVersions, prefetched},
-    },
+    core::{Core, Writer, registry::GroupVersions},
+    cpu::yielding::yield_if_due,
     error::{Error, Result},
     failures::report,
     fs::{Dir, is_full, lock_unpoisoned as lock, paced::write_in_steps},
@@ -71,7 +69,8 @@ impl UnfinishedRotation {
             let contents = IndexContents::new(segment.header.format, self.versions.len());
             PendingIndex { segment, contents }
         });
-        for (log, version) in prefetched(self.versions) {
+        for (log, version) in self.versions {
+            yield_if_due();
             if let Some(PendingIndex { segment, contents }) = &mut pending {
                 let index = version.sealed_index(segment);
                 if log.number == 0 || !index.is_empty() {

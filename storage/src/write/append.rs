@@ -193,7 +193,6 @@ impl Wal {
             Ok(seq) => {
                 writer.last_written = writer.stream.active().id();
                 self.requests.record_write();
-                drop(writer);
                 Ok(seq)
             }
             Err(e) => {

@@ -197,10 +197,9 @@ impl<'a> Rotator<'a> {
     /// `Full`, `Io`, `Poisoned`. The directory then keeps its format.
     pub(crate) fn upgrade(self, format: Format) -> Result<()> {
         if self.format == format {
-            Ok(())
-        } else {
-            Self { format, ..self }.rotate(SpaceClass::Vote)
+            return Ok(());
         }
+        Self { format, ..self }.rotate(SpaceClass::Vote)
     }
 
     /// Creates the segment that commits an open. If `replaces`, it replaces the newest segment, so

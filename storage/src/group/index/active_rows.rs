@@ -13,20 +13,14 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-use super::{
-    BYTES_UNKNOWN, IndexRow, find, row_of,
-    table::{Level, Table},
-};
-use crate::{
-    cpu::prefetch::{prefetch_at, prefetch_shared, prefetch_slice},
-    entry::Index,
-};
+use super::{BYTES_UNKNOWN, IndexRow, find, row_of, table::Table};
+use crate::entry::Index;
 
 /// The most rows that a version holds itself.
 const RECENT_MAX: usize = 4;
 
 /// The rows of the active segment. A clone is an immutable snapshot.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct ActiveRows {
     /// First index of the first row.
     pub(super) first: Option<Index>,
@@ -35,8 +29,6 @@ pub(super) struct ActiveRows {
     /// The later rows, of which this version sees the first `shared_len`.
     shared: Option<Arc<RwLock<Vec<IndexRow>>>>,
     shared_len: u32,
-    /// Where `shared` will probably store its next rows, for a prefetch without the lock.
-    next_address: usize,
     /// The rows after those. There is at least one if `shared_len` is not 0.
     recent: [IndexRow; RECENT_MAX],
     recent_len: u32,
@@ -48,20 +40,6 @@ pub(super) struct RowsEnd {
     first: Option<Index>,
     len: u32,
     last_bytes: u32,
-}
-
-impl Default for ActiveRows {
-    fn default() -> Self {
-        Self {
-            first: None,
-            settled: Table::default(),
-            shared: None,
-            shared_len: 0,
-            next_address: 0,
-            recent: [IndexRow::truncated(0, 0); RECENT_MAX],
-            recent_len: 0,
-        }
-    }
 }
 
 impl fmt::Debug for ActiveRows {
@@ -105,29 +83,12 @@ impl ActiveRows {
         false
     }
 
-    #[inline(always)]
-    pub(super) fn prefetch_for_append(&self) {
-        if let Some(shared) = self.shared.as_ref().filter(|_| self.recent().len() == RECENT_MAX) {
-            prefetch_shared(shared);
-            prefetch_at(self.next_address, size_of_val(&self.recent));
-        }
-    }
-
-    pub(super) fn prefetch(&self, level: Level) {
-        match level {
-            Level::Root => self.shared.iter().for_each(prefetch_shared),
-            Level::Items => self.with_shared(prefetch_slice),
-            Level::Targets => {}
-        }
-    }
-
     /// Moves the recent rows, of which there are [`RECENT_MAX`], to the shared vector.
     fn share_recent(&mut self) {
         let mut rows =
             self.shared.get_or_insert_default().write().unwrap_or_else(PoisonError::into_inner);
         debug_assert_eq!(rows.len(), self.shared_len as usize, "only the newest version adds rows");
         rows.extend_from_slice(&self.recent);
-        self.next_address = rows.as_ptr_range().end.addr();
         self.shared_len += std::mem::take(&mut self.recent_len);
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{file::RowsInfo, lazy_rows::LazyRows, table::Item};
-use crate::{cpu::prefetch::prefetch_shared_at, entry::Index, layout::SegmentId, segment::Segment};
+use crate::{entry::Index, layout::SegmentId, segment::Segment};
 
 /// The range of live entries in one sealed segment.
 ///
@@ -50,10 +50,6 @@ impl Item for SealedSpan {
 
     fn segment(&self) -> Option<SegmentId> {
         Some(self.segment.id())
-    }
-
-    fn prefetch(&self) {
-        prefetch_shared_at(Arc::as_ptr(&self.rows).addr(), 1);
     }
 }
 

@@ -73,6 +73,7 @@ impl Item for StoredRun {
 pub(super) struct RewrittenRuns(Table<StoredRun>);
 
 /// Lets the indexes on which [`EntryIndex::release_before`] is called still share their tables.
+#[derive(Default)]
 pub(crate) struct SegmentRelease {
     oldest: SegmentId,
     sealed: ReleasedNodes<SealedSpan>,
@@ -83,12 +84,7 @@ pub(crate) struct SegmentRelease {
 impl SegmentRelease {
     /// Starts to release the segments before `oldest`.
     pub(crate) fn before(oldest: SegmentId) -> Self {
-        Self {
-            oldest,
-            sealed: ReleasedNodes::default(),
-            refills: ReleasedNodes::default(),
-            rewritten: ReleasedNodes::default(),
-        }
+        Self { oldest, ..Self::default() }
     }
 }
 

@@ -8,7 +8,7 @@ pub(crate) const ROW_BYTES: u32 = 4096;
 pub(super) const BYTES_UNKNOWN: u32 = u32::MAX;
 
 /// One row of the sparse index: the position of a range of entries in a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct IndexRow {
     /// Index of the first entry in the range.
     pub(crate) first: Index,

@@ -20,11 +20,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::{
-    cpu::prefetch::{prefetch_shared, prefetch_slice},
-    entry::Index,
-    layout::SegmentId,
-};
+use crate::{entry::Index, layout::SegmentId};
 
 /// The most items or children of a node. A larger node makes each change copy more.
 const NODE_LEN: usize = 16;
@@ -38,18 +34,6 @@ pub(super) trait Item: Clone {
     fn segment(&self) -> Option<SegmentId> {
         None
     }
-
-    /// Starts to load the reference counts that a clone or a drop changes.
-    fn prefetch(&self) {}
-}
-
-/// The parts of a small table, in the order in which they can be prefetched.
-#[derive(Clone, Copy)]
-pub(crate) enum Level {
-    Root,
-    Items,
-    /// What the items point to.
-    Targets,
 }
 
 /// Items in the order of their keys. A clone is an immutable snapshot.
@@ -91,21 +75,6 @@ struct Replacement<T> {
 impl<T: Item> Table<T> {
     pub(super) const fn is_empty(&self) -> bool {
         self.root.is_none()
-    }
-
-    pub(super) fn prefetch(&self, level: Level) {
-        let Some(root) = &self.root else { return };
-        match level {
-            Level::Root => prefetch_shared(root),
-            Level::Items => match &root.content {
-                Content::Leaf(items) => prefetch_slice(items),
-                Content::Branch(children) => prefetch_slice(children),
-            },
-            Level::Targets => match &root.content {
-                Content::Leaf(items) => items.iter().for_each(Item::prefetch),
-                Content::Branch(children) => children.iter().for_each(Item::prefetch),
-            },
-        }
     }
 
     /// Returns the oldest segment of any item.
@@ -359,10 +328,6 @@ impl<T: Item> Child<T> {
 impl<T: Item> Item for Child<T> {
     fn key(&self) -> Index {
         self.key
-    }
-
-    fn prefetch(&self) {
-        prefetch_shared(&self.node);
     }
 }
 

@@ -138,17 +138,16 @@ fn a_corrupt_payload_is_not_rewritten_and_does_not_hold_back_other_groups() {
 #[test]
 fn a_rewrite_gives_each_of_very_many_groups_one_run() {
     const COUNT: u64 = 1000;
-    const ROUNDS: u64 = 80;
     let fs = SimFs::new(1);
     let options = Options::new().segment_size(16 << 20).background(false);
     let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
     let mut logs = groups.add_all(0..COUNT).unwrap();
-    let id = write(&groups, &mut logs, ROUNDS, |batch, next| {
+    let id = write(&groups, &mut logs, 80, |batch, next| {
         batch.append([Entry::new(next, 1, vec![7; 8])]);
     });
     let position = || groups.engine.wal().writer().stream.offsets().end();
     let before = position();
     rewrite(&fs, &groups, id);
-    let headers_len = position() - before - COUNT * ROUNDS * 16;
+    let headers_len = position() - before - COUNT * 80 * 16;
     assert!(headers_len < 2 * COUNT * crate::batch::RUN_LEN, "{headers_len}");
 }

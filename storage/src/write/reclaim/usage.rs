@@ -14,14 +14,11 @@ use crate::{
     entry::Index,
     envelope::Encoding,
     error::{Error, Result},
-    group::{Version, index::Level},
+    group::Version,
     layout::SegmentId,
     read::{LogReader, block_shares::excess_len_max, published::PublishedLog},
     space::{SegmentUsage, Usage, disk::DiskState, plan::usable_budget},
 };
-
-/// The groups whose memory a measurement requests together.
-const PREFETCHED_GROUPS: usize = 32;
 
 /// The first index that each of some groups would keep.
 pub(super) type Trims = BTreeMap<GroupNumber, Index>;
@@ -34,8 +31,9 @@ impl Usage {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
     pub(crate) fn measure(core: &Core) -> Self {
         let mut usage = Self::without_live_data(core);
-        for version in core.logs().chunks(PREFETCHED_GROUPS).flat_map(prefetched) {
-            let Version { state, index, .. } = &*version;
+        for log in core.logs().iter() {
+            yield_if_due();
+            let Version { state, index, .. } = &*log.version();
             index.live_bytes(state.first..state.next, &|_| None, |id, len| usage.add(id, len));
         }
         usage.recorded(core)
@@ -103,8 +101,9 @@ impl Usage {
         let has_failed_read = Cell::new(false);
         let record =
             |error: &Error| has_failed_read.update(|had| had || matches!(error, Error::Io { .. }));
-        for (log, version) in logs.iter().zip(logs.chunks(PREFETCHED_GROUPS).flat_map(prefetched)) {
-            let Version { state, index, .. } = &*version;
+        for log in logs {
+            yield_if_due();
+            let Version { state, index, .. } = &*log.version();
             let first = trims.get(&log.number).map_or(state.first, |first| state.first.max(*first));
             let reader = LogReader { published: Arc::clone(log) };
             // After an error, the row counts with its estimate.
@@ -182,18 +181,6 @@ pub(super) fn current_budget(core: &Core) -> u64 {
         return 0;
     }
     usable_budget(wanted, core.fs.free_space().unwrap_or(0), core.segment_len())
-}
-
-/// Returns the versions of the logs, after it has started to load what a measurement reads.
-fn prefetched(logs: &[Arc<PublishedLog>]) -> Vec<Arc<Version>> {
-    yield_if_due();
-    logs.iter().for_each(PublishedLog::prefetch);
-    logs.iter().for_each(|log| log.prefetch_version());
-    let all: Vec<_> = logs.iter().map(|log| log.version()).collect();
-    for level in [Level::Root, Level::Items] {
-        all.iter().for_each(|version| version.index.prefetch_for_measurement(level));
-    }
-    all
 }
 
 #[cfg(test)]
