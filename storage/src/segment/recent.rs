@@ -44,19 +44,30 @@ pub(crate) struct Ring {
     needed_from: u64,
     /// The bytes before that offset stay until the ring is longer than this.
     kept_len: u64,
+    demand: Demand,
 }
 
-/// Frees the room of a queue beyond `floor` items, unless a `demand` of that many bytes needs much of it.
-pub(crate) fn shrink<T>(queue: &mut VecDeque<T>, demand: u64, floor: usize) {
-    let needed = narrow(demand) / size_of::<T>();
-    if queue.capacity() > floor.max(needed.saturating_mul(4)) {
-        queue.shrink_to(floor.max(2 * needed));
+/// Decides how much of a queue's memory is kept for reuse. It holds the lengths that the queue needed
+/// before the last two syncs.
+#[derive(Debug, Default)]
+pub(crate) struct Demand([usize; 2]);
+
+impl Demand {
+    /// Frees the room beyond `floor` items, unless two of the last three syncs needed much of it. One
+    /// burst thus keeps no memory, and one short sync, such as that of a rotation, frees none.
+    pub(crate) fn shrink<T>(&mut self, queue: &mut VecDeque<T>, needed: usize, floor: usize) {
+        let [a, b] = self.0;
+        self.0 = [needed, a];
+        let median = needed.clamp(a.min(b), a.max(b));
+        if queue.capacity() > floor.max(4 * median) {
+            queue.shrink_to(floor.max(2 * median));
+        }
     }
 }
 
 impl Ring {
     pub(crate) const fn at(start: u64) -> Self {
-        Self { start, bytes: VecDeque::new(), needed_from: 0, kept_len: 0 }
+        Self { start, bytes: VecDeque::new(), needed_from: 0, kept_len: 0, demand: Demand([0; 2]) }
     }
 
     fn end(&self) -> u64 {
@@ -142,13 +153,13 @@ impl Segment {
     }
 
     /// Lets the ring drop the bytes before `needed_from`, as far as it would take more than `memory`.
-    /// It keeps room for `demand` bytes.
-    pub(crate) fn release_recent(&self, needed_from: u64, memory: u64, demand: u64) {
+    pub(crate) fn release_recent(&self, needed_from: u64, memory: u64) {
         let ring = &mut *self.ring_mut();
+        let needed_len = narrow(ring.end() - ring.needed_from.clamp(ring.start, ring.end()));
         // This leaves the room by which the ring grows.
         (ring.needed_from, ring.kept_len) = (needed_from, memory / 4 * 3);
         ring.evict_for(ring.end());
-        shrink(&mut ring.bytes, demand, narrow(memory - memory / 16));
+        ring.demand.shrink(&mut ring.bytes, needed_len, narrow(memory - memory / 16));
     }
 
     /// Drops the bytes before the sealed length, and gives the memory to `next` if it is then unused.

@@ -38,3 +38,21 @@ fn a_steady_log_reuses_the_memory_of_its_ring() {
     }
     assert!((10_000..13_000).contains(&ring.bytes.capacity()), "{}", ring.bytes.capacity());
 }
+
+#[test]
+fn a_queue_keeps_its_room_if_two_of_the_last_three_syncs_needed_it() {
+    for (needs, is_kept) in [
+        (&[1000][..], false),
+        (&[1000, 1000], true),
+        (&[1000, 1000, 1], true),
+        (&[1000, 1, 1000], true),
+        (&[1000, 1000, 1, 1], false),
+    ] {
+        let (mut queue, mut demand) = (VecDeque::<u8>::new(), Demand::default());
+        for &needed in needs {
+            queue.reserve_exact(needed);
+            demand.shrink(&mut queue, needed, 10);
+        }
+        assert_eq!(queue.capacity() >= 1000, is_kept, "{needs:?}");
+    }
+}
