@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 
 use crate::{
-    batch::{OneOrMany, Op, Slot, SnapshotMark, groups::GroupNumber, lone::LoneEntry},
+    batch::{OneOrMany, Op, Slot, SnapshotMark, lone::LoneEntry},
     entry::{Entry, EntryId, Index},
     envelope::Mode,
     hard_state::HardState,
@@ -33,7 +33,7 @@ impl AppendedRun {
     /// Group 0 has the location cache instead. An envelope is not lone either, because decoding it
     /// needs a second checksum.
     #[inline(always)]
-    pub(super) fn can_be_lone(&self, mode: Mode, number: GroupNumber, sections_len: u32) -> bool {
+    pub(super) fn can_be_lone(&self, mode: Mode, number: u32, sections_len: u32) -> bool {
         /// With shorter sections, one read returns both the header and the payload.
         const SECTIONS_LEN_MIN: u32 = 256;
         self.count == 1 && mode == Mode::Plain && number != 0 && sections_len >= SECTIONS_LEN_MIN
@@ -80,8 +80,8 @@ pub(crate) fn try_for_each_change<E>(
 ) -> Result<(), E> {
     for op in ops {
         match op {
-            Op::Entries(entries) => runs(entries).try_for_each(&mut visit),
-            Op::Stored(stored) => runs(stored.entries()).try_for_each(&mut visit),
+            Op::Entries(entries) => try_for_each_run(entries, &mut visit),
+            Op::Stored(stored) => try_for_each_run(stored.entries(), &mut visit),
             Op::HardState(hs) => visit(Change::HardState(*hs)),
             Op::Meta { key, class, value } => {
                 visit(Change::Meta(*key, Slot { class: *class, value: value.clone() }))
@@ -98,17 +98,17 @@ pub(crate) fn try_for_each_change<E>(
     Ok(())
 }
 
-/// Splits entries into runs.
+/// Splits entries into runs, and calls `visit` with each until it fails.
 #[inline(always)]
-fn runs(entries: &[Entry]) -> impl Iterator<Item = Change> {
+fn try_for_each_run<E>(
+    entries: &[Entry],
+    visit: &mut impl FnMut(Change) -> Result<(), E>,
+) -> Result<(), E> {
     let is_consecutive =
         |a: &Entry, b: &Entry| b.id == EntryId { index: a.id.index.wrapping_add(1), ..a.id };
-    entries.chunk_by(is_consecutive).map(move |run| {
-        Change::Entries(AppendedRun {
-            first: run[0].id,
-            count: run.len() as u64,
-            bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
-            lone: None,
-        })
-    })
+    for run in entries.chunk_by(is_consecutive) {
+        let bytes = run.iter().map(|entry| entry.payload.len() as u64).sum();
+        visit(Change::Entries(AppendedRun::new(run[0].id, run.len() as u64, bytes)))?;
+    }
+    Ok(())
 }

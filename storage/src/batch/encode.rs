@@ -7,13 +7,13 @@ use bytes::Bytes;
 
 use super::{
     BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, SECTION_HEADER_LEN, STATE_LOSS_SHIFT, crc,
-    header_field, kind, magic_at,
+    header_field, kind, magic_at, narrow,
     pack::{Unpacked, is_too_short},
     packed::{PACKED_PREFIX_LEN, SourceBlock},
     pad8, padded_end,
     places::Places,
     section_field,
-    section_writer::{SectionWriter, mark_words, narrow, pair, slot_words},
+    section_writer::{SectionWriter, mark_words, pair, slot_words},
     vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload, spare_capacity},
 };
 use crate::{

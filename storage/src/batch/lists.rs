@@ -12,6 +12,16 @@ pub(crate) enum EntryList<'a> {
     Owned(OneOrMany<Entry>),
 }
 
+impl EntryList<'_> {
+    /// Like `collect`, which is not inlined for the usual single entry.
+    #[inline(always)]
+    pub(crate) fn owned(entries: impl Iterator<Item = Entry>) -> Self {
+        let mut list = OneOrMany::with_capacity(entries.size_hint().0);
+        entries.for_each(|entry| list.push(entry));
+        Self::Owned(list)
+    }
+}
+
 impl Deref for EntryList<'_> {
     type Target = [Entry];
 

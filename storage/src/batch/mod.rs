@@ -279,7 +279,7 @@ impl Batch {
     /// [`Log::append`](crate::Log::append) splits the entries and is then not atomic.
     #[inline]
     pub fn append(&mut self, entries: impl IntoIterator<Item = Entry>) -> &mut Self {
-        let entries = EntryList::Owned(entries.into_iter().collect());
+        let entries = EntryList::owned(entries.into_iter());
         if !entries.is_empty() {
             self.ops.push(Op::Entries(entries));
         }
@@ -378,6 +378,11 @@ pub(crate) struct HeaderParams {
     pub(crate) marker: bool,
     /// The [`digest`] of the batch, or 0 in a segment without digests.
     pub(crate) digest: u64,
+}
+
+#[inline(always)]
+fn narrow(len: usize) -> u32 {
+    u32::try_from(len).expect("the length of a batch is limited to less than 4 GiB")
 }
 
 /// Rounds up to a multiple of 8.

@@ -11,10 +11,9 @@ use bytes::Bytes;
 use super::{
     BATCH_HEADER_LEN, BLOCK_LEN, SECTION_HEADER_LEN,
     compact::CompactWriter,
-    crc, header_field, kind,
+    crc, header_field, kind, narrow,
     packed::{BLOCK_ROW_LEN, PACKED_PREFIX_LEN, SourceBlock},
     pad8, section_field,
-    section_writer::narrow,
     vectored::{EncodedBatch, is_large_payload, spare_capacity},
 };
 use crate::envelope::{

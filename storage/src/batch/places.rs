@@ -3,15 +3,12 @@
 use byteorder::{ByteOrder, LittleEndian as LE};
 use smallvec::SmallVec;
 
-use super::{
-    change::AppendedRun, groups::GroupNumber, header_field, lone::LoneEntry, packed::Blocks,
-    section_writer::narrow, vectored::EncodedBatch,
-};
+use super::{change::AppendedRun, header_field, lone::LoneEntry, narrow, packed::Blocks};
 use crate::envelope::Mode;
 
 /// The links and the runs of a batch, in order.
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(crate) struct Places {
     /// The position of the part whose sections are being written.
     pub(super) part: u32,
     /// The length of the bodies that the sections describe so far. In a packed batch, that is the
@@ -44,27 +41,26 @@ impl Places {
         self.runs.push(RunPlace { start: narrow(self.body_len), last_crc, mode });
         self.body_len += len;
     }
-}
 
-impl EncodedBatch {
     /// Sets the links of each part to the value that `link_of` returns for its position.
     #[inline(always)]
-    pub(crate) fn link(&mut self, link_of: impl Fn(usize) -> u32) {
-        let sections = &mut self.copied[self.places.starts.0..];
-        for &(offset, part) in &self.places.links {
+    pub(crate) fn link(&self, batch: &mut [u8], link_of: impl Fn(usize) -> u32) {
+        let sections = &mut batch[self.starts.0..];
+        for &(offset, part) in &self.links {
             LE::write_u32(&mut sections[offset as usize..], link_of(part as usize));
         }
     }
 
-    /// Returns a function that adds to each planned run, in order, what the index records about it.
+    /// Returns a function that adds to each planned run of a group, in order, what the index records
+    /// about it.
     #[inline(always)]
-    pub(crate) fn run_locator(&self) -> impl FnMut(GroupNumber, &mut AppendedRun) {
-        let blocks = Blocks::of(&self.copied);
-        let sections_len = LE::read_u32(&self.copied[header_field::SECTIONS_LEN]);
-        let mut places = self.places.runs.iter();
+    pub(crate) fn run_locator(&self, batch: &[u8]) -> impl FnMut(u32, &mut AppendedRun) {
+        let blocks = Blocks::of(batch);
+        let sections_len = LE::read_u32(&batch[header_field::SECTIONS_LEN]);
+        let mut places = self.runs.iter();
         move |number, run| {
             let place = places.next().expect("each planned run is encoded");
-            let start = self.places.starts.1 + place.start as usize;
+            let start = self.starts.1 + place.start as usize;
             let plain = start..start + usize::try_from(run.bytes).expect("a run is in memory");
             if !blocks.is_empty() {
                 run.bytes = blocks.share(plain.clone()).into();

@@ -3,7 +3,7 @@
 use super::{
     Class, Op, SnapshotMark, crc,
     groups::{GroupNumber, NewGroup},
-    kind,
+    kind, narrow,
     places::Places,
     stored::{Lost, StoredEntries},
 };
@@ -21,11 +21,6 @@ pub(super) const fn pair(first: u32, second: u32) -> u64 {
 /// Returns the words that describe a slot value.
 pub(super) fn slot_words(key: u64, class: Class, value: &[u8]) -> [u64; 3] {
     [key, pair((class == Class::Promise).into(), crc::hash(value)), value.len() as u64]
-}
-
-#[inline(always)]
-pub(super) fn narrow(len: usize) -> u32 {
-    u32::try_from(len).expect("the length of a batch is limited to less than 4 GiB")
 }
 
 /// Splits entries into runs with the same term and tag.

@@ -30,11 +30,11 @@ pub(super) fn spare_capacity(len: usize) -> usize {
 #[derive(Debug, Default)]
 pub(crate) struct EncodedBatch {
     /// All bytes except the referenced payloads.
-    pub(super) copied: Vec<u8>,
+    pub(crate) copied: Vec<u8>,
     /// The referenced payloads in order, each with the offset in `copied` at which it belongs.
     referenced: Vec<(usize, Bytes)>,
     len: usize,
-    pub(super) places: Places,
+    pub(crate) places: Places,
 }
 
 impl From<Vec<u8>> for EncodedBatch {

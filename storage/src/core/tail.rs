@@ -16,7 +16,7 @@ use crate::{
         undo::Undo,
     },
     layout::SegmentId,
-    segment::{Segment, recent::shrink},
+    segment::{Segment, recent::Demand},
     stream::offsets::DurablePoint,
 };
 
@@ -68,8 +68,8 @@ pub(crate) struct Tail {
     records_len: u64,
     /// The first batch that ends in the same page as the last one. No tail starts after it.
     first_in_page: u64,
-    /// The most memory that the tail has needed before a sync, halved for each sync since then.
-    demand: u64,
+    /// Of `batches` and of `records`.
+    demands: [Demand; 2],
 }
 
 /// Versions that may keep a deleted file open. Closing that is slow, so drop them outside of locks.
@@ -78,7 +78,15 @@ pub(crate) type Released = Vec<Arc<Version>>;
 impl Tail {
     pub(crate) fn new(base: DurablePoint, is_complete: bool) -> Self {
         let (batches, records) = (VecDeque::new(), VecDeque::new());
-        Self { base, is_complete, batches, records, records_len: 0, first_in_page: 0, demand: 0 }
+        Self {
+            base,
+            is_complete,
+            batches,
+            records,
+            records_len: 0,
+            first_in_page: 0,
+            demands: <_>::default(),
+        }
     }
 
     /// Starts again after the State of a successor, and keeps the memory.
@@ -157,6 +165,7 @@ impl Tail {
 
     /// Forgets the batches that end at or before `stable_end`.
     fn forget(&mut self, stable_end: u64) -> Released {
+        let lens = [self.batches.len(), self.records.len()];
         let count = self.batches.partition_point(|batch| batch.end <= stable_end);
         self.base = self.point_after(count);
         self.is_complete &= count == 0;
@@ -167,8 +176,8 @@ impl Tail {
             if let Undo::Version(version) = undo { Some(version) } else { None }
         };
         let released = self.records.drain(..count).filter_map(release).collect();
-        shrink(&mut self.batches, self.demand, SPARE_COUNT);
-        shrink(&mut self.records, self.demand, SPARE_COUNT);
+        self.demands[0].shrink(&mut self.batches, lens[0], SPARE_COUNT);
+        self.demands[1].shrink(&mut self.records, lens[1], SPARE_COUNT);
         released
     }
 
@@ -190,13 +199,11 @@ impl Writer {
     /// Lets the memory of the batches that no successor needs be reused. Call it after each sync
     /// and each rotation.
     pub(crate) fn evict(&mut self) -> Released {
-        self.tail.demand = self.tail.memory_use().max(self.tail.demand / 2);
         self.evict_to(self.stream.options.recent_max)
     }
 
     /// Like [`Self::evict`], for an idle log.
     pub(crate) fn release_memory(&mut self) -> Released {
-        self.tail.demand = 0;
         self.evict_to(self.stream.options.recent_max.min(IDLE_LEN_MAX))
     }
 
@@ -208,7 +215,7 @@ impl Writer {
         let released = if is_kept { Vec::new() } else { tail.forget(stable_end) };
         // A reader searches for a batch from the start of its index row.
         let needed_from = tail.base.end.min(stable_end).saturating_sub(ROW_BYTES.into());
-        stream.active().release_recent(needed_from, memory, tail.demand);
+        stream.active().release_recent(needed_from, memory);
         released
     }
 }

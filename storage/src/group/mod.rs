@@ -231,7 +231,7 @@ impl PlannedBatch {
         compressor: Option<&BlockCompressor>,
     ) -> Result<()> {
         self.bytes = encode_groups(parts, max, compressor)?;
-        let mut locate = self.bytes.run_locator();
+        let mut locate = self.bytes.places.run_locator(&self.bytes.copied);
         for (part, effect) in parts.iter().zip(&mut self.effects) {
             for change in effect.changes.iter_mut() {
                 if let Change::Entries(run) = change {

@@ -5,7 +5,9 @@
 
 use crate::{
     batch::{Format, groups::GroupNumber},
-    repair::{Step, plan::SegmentSpec},
+    entry::Index,
+    layout::SegmentId,
+    repair::Step,
     segment::header::SegmentHeader,
 };
 
@@ -15,11 +17,16 @@ pub(super) fn as_single_log(header: SegmentHeader, number: GroupNumber) -> Segme
     SegmentHeader { format: Format::SingleLog, log_id: header.log_id.of_group(number), ..header }
 }
 
-/// Describes the writing of the segment `spec`. The step for a single log names the entries
-/// written, and that for a multi-group store counts its added groups.
-pub(super) fn write_step(spec: &SegmentSpec, group_count: u64) -> Step {
-    match spec.header.format {
-        Format::SingleLog => Step::Write(spec.header.id, spec.kept, spec.logs[0].written()),
-        Format::Groups => Step::WriteGroups(spec.header.id, spec.kept, group_count),
+/// Describes the writing of a segment. The step for a single log names the entries `written`, and
+/// that for a multi-group store counts its added groups.
+pub(super) fn write_step(
+    header: &SegmentHeader,
+    kept: Option<SegmentId>,
+    written: Option<(Index, Index)>,
+    group_count: u64,
+) -> Step {
+    match header.format {
+        Format::SingleLog => Step::Write(header.id, kept, written),
+        Format::Groups => Step::WriteGroups(header.id, kept, group_count),
     }
 }

@@ -373,7 +373,8 @@ impl Planner<'_> {
         steps.extend(preserved.chain(snapshots).chain(orphans.clone()).map(Step::Quarantine));
         steps.extend(keyless.into_iter().map(Step::DropGroup));
         steps.extend(write.logs.iter().flat_map(LogPlan::steps));
-        steps.push(write_step(write, plan.groups.len() as u64));
+        let written = write.logs.first().and_then(LogPlan::written);
+        steps.push(write_step(&write.header, write.kept, written, plan.groups.len() as u64));
         let segments = segments.keys().copied().filter(is_replaced).map(segment_name);
         let indexes = indexes.keys().copied().filter(is_replaced).map(index_name);
         let snapshots = write.logs.iter().flat_map(LogPlan::removed_snapshots);

@@ -88,7 +88,7 @@ impl<'a> BatchWrite<'a> {
         if writer.format().records_writers() {
             let seq = writer.stream.offsets().seq() + 1;
             // The link of a group's first batch is 0.
-            bytes.link(|at| match effects[at].before {
+            bytes.places.link(&mut bytes.copied, |at| match effects[at].before {
                 0 => 0,
                 previous => seq_distance(seq, previous),
             });

@@ -79,9 +79,9 @@ fn random_batches(seed: u64, lens: &[usize]) -> [Vec<u8>; 2] {
     let settings = Settings { has_long_blocks: has_long_blocks(seed), ..Settings::default() };
     [None, Some(&BlockCompressor::new(&settings))].map(|compressor| {
         let mut batch = encode_groups(&parts, u64::MAX, compressor).unwrap();
-        batch.link(|at| !parts[at].number);
+        batch.places.link(&mut batch.copied, |at| !parts[at].number);
         let mut located = Vec::new();
-        let mut locate = batch.run_locator();
+        let mut locate = batch.places.run_locator(&batch.copied);
         for part in &parts {
             for change in changes_of_ops(part.ops).iter_mut() {
                 let Change::Entries(run) = change else { continue };

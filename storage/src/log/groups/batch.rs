@@ -92,7 +92,7 @@ impl GroupBatch {
         key: u64,
         entries: impl IntoIterator<Item = Entry>,
     ) -> &mut Self {
-        let entries = EntryList::Owned(entries.into_iter().collect());
+        let entries = EntryList::owned(entries.into_iter());
         if let Some(first) = entries.first() {
             self.group(key).trim_tail(first.id.index).push(Op::Entries(entries));
         }
