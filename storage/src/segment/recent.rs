@@ -17,6 +17,7 @@
 use std::{
     collections::VecDeque,
     fmt, io,
+    mem::take,
     ops::{Deref, Range},
     sync::{
         Arc, PoisonError, RwLockReadGuard, RwLockWriteGuard,
@@ -169,7 +170,7 @@ impl Segment {
         ring.drop_before(sealed.len);
         let next = &mut *next.ring_mut();
         if ring.bytes.is_empty() && next.bytes.is_empty() {
-            next.bytes = std::mem::take(&mut ring.bytes);
+            (next.bytes, next.demand) = (take(&mut ring.bytes), take(&mut ring.demand));
         }
     }
 

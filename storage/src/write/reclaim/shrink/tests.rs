@@ -211,6 +211,17 @@ fn an_idle_log_frees_its_ring() {
 }
 
 #[test]
+fn a_busy_log_keeps_its_ring_across_a_rotation() {
+    let (_fs, mut log) = create(defaults().recent_max(64 << 10), None);
+    (0..3).for_each(|_| append(&mut log, 30, 10 * KIB));
+    log.append_commands(99, vec![vec![7; 10 * KIB]; 30]).unwrap();
+    log.rotate_now().unwrap();
+    log.append_commands(99, vec![vec![7; 10 * KIB]; 30]).unwrap();
+    log.sync().unwrap();
+    assert!(log.wal().ring_capacity() >= 300 * KIB, "{} bytes", log.wal().ring_capacity());
+}
+
+#[test]
 fn a_small_log_keeps_working_on_a_disk_that_is_smaller_than_a_segment() {
     for key in KINDS {
         let (fs, mut log) = create(defaults(), key);
