@@ -199,15 +199,15 @@ impl Writer {
     /// Lets the memory of the batches that no successor needs be reused. Call it after each sync
     /// and each rotation.
     pub(crate) fn evict(&mut self) -> Released {
-        self.evict_to(self.stream.options.recent_max)
+        self.evict_to(self.stream.options.recent_max, u64::MAX)
     }
 
     /// Like [`Self::evict`], for an idle log.
     pub(crate) fn release_memory(&mut self) -> Released {
-        self.evict_to(self.stream.options.recent_max.min(IDLE_LEN_MAX))
+        self.evict_to(self.stream.options.recent_max.min(IDLE_LEN_MAX), 0)
     }
 
-    fn evict_to(&mut self, memory: u64) -> Released {
+    fn evict_to(&mut self, memory: u64, demand_max: u64) -> Released {
         let Self { stream, tail, space, .. } = self;
         let stable_end = stream.offsets().stable_end();
         // A successor will replace a standby file, and can replace any other short segment.
@@ -215,7 +215,7 @@ impl Writer {
         let released = if is_kept { Vec::new() } else { tail.forget(stable_end) };
         // A reader searches for a batch from the start of its index row.
         let needed_from = tail.base.end.min(stable_end).saturating_sub(ROW_BYTES.into());
-        stream.active().release_recent(needed_from, memory);
+        stream.active().release_recent(needed_from, memory, demand_max);
         released
     }
 }

@@ -154,13 +154,14 @@ impl Segment {
     }
 
     /// Lets the ring drop the bytes before `needed_from`, as far as it would take more than `memory`.
-    pub(crate) fn release_recent(&self, needed_from: u64, memory: u64) {
+    /// Later writes are expected to need as much as the last ones, but at most `demand_max`.
+    pub(crate) fn release_recent(&self, needed_from: u64, memory: u64, demand_max: u64) {
         let ring = &mut *self.ring_mut();
-        let needed_len = narrow(ring.end() - ring.needed_from.clamp(ring.start, ring.end()));
+        let needed = demand_max.min(ring.end() - ring.needed_from.clamp(ring.start, ring.end()));
         // This leaves the room by which the ring grows.
         (ring.needed_from, ring.kept_len) = (needed_from, memory / 4 * 3);
         ring.evict_for(ring.end());
-        ring.demand.shrink(&mut ring.bytes, needed_len, narrow(memory - memory / 16));
+        ring.demand.shrink(&mut ring.bytes, narrow(needed), narrow(memory - memory / 16));
     }
 
     /// Drops the bytes before the sealed length, and gives the memory to `next` if it is then unused.

@@ -211,12 +211,23 @@ fn an_idle_log_frees_its_ring() {
 }
 
 #[test]
+fn an_idle_log_keeps_only_its_last_batch_after_large_ones() {
+    let (_fs, mut log) = create(defaults(), None);
+    for _ in 0..4 {
+        log.append_commands(1, vec![vec![7; 100 * KIB]; 20]).unwrap();
+        log.sync().unwrap();
+    }
+    idle(&log, 5);
+    assert!(log.wal().ring_capacity() < 2100 * KIB, "{} bytes", log.wal().ring_capacity());
+}
+
+#[test]
 fn a_busy_log_keeps_its_ring_across_a_rotation() {
     let (_fs, mut log) = create(defaults().recent_max(64 << 10), None);
     (0..3).for_each(|_| append(&mut log, 30, 10 * KIB));
-    log.append_commands(99, vec![vec![7; 10 * KIB]; 30]).unwrap();
+    (0..30).for_each(|_| _ = log.append_commands(99, [vec![7; 10 * KIB]]).unwrap());
     log.rotate_now().unwrap();
-    log.append_commands(99, vec![vec![7; 10 * KIB]; 30]).unwrap();
+    (0..30).for_each(|_| _ = log.append_commands(99, [vec![7; 10 * KIB]]).unwrap());
     log.sync().unwrap();
     assert!(log.wal().ring_capacity() >= 300 * KIB, "{} bytes", log.wal().ring_capacity());
 }
