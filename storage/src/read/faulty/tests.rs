@@ -332,6 +332,20 @@ fn many_faulty_entries_are_logged_in_one_message() {
 }
 
 #[test]
+fn a_fault_is_new_only_once_for_each_copy_of_the_entry() {
+    let (log, _) = open(&sealed_log());
+    let is_new = |offset| {
+        log.reader().published.faulty.record(FaultRecord {
+            entry: faulty_entry(7),
+            checksum: None,
+            source: Some(PayloadSource { segment: 1, offset, refill: false }),
+            cause: FaultCause::Checksum,
+        })
+    };
+    assert_eq!([100, 100, 200, 200].map(is_new), [true, false, true, false]);
+}
+
+#[test]
 fn a_refill_is_readable_before_it_reaches_the_file() {
     let fs = sealed_log();
     corrupt(&fs, 7);

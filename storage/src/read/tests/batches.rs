@@ -186,6 +186,15 @@ fn a_search_continues_at_the_first_batch_that_its_read_did_not_cover() {
 }
 
 #[test]
+fn a_short_batch_in_the_active_segment_is_read_whole_after_a_sync() {
+    let (_, mut log) = create(options());
+    (1..=20).for_each(|index| _ = log.append(&entries(index..index + 1, 1, 2000)).unwrap());
+    log.sync().unwrap();
+    let len = log.wal().writer().stream.active().whole_batch_len(0);
+    assert!(len.is_some_and(|len| (2000..8000).contains(&len)), "{len:?}");
+}
+
+#[test]
 fn the_runs_of_a_large_rewritten_batch_share_their_reads() {
     let fs = Arc::new(SimFs::new(1));
     let groups = Groups::create_on(fs.clone(), options().read_mode(ReadMode::Positioned)).unwrap();

@@ -54,5 +54,6 @@ fn a_queue_keeps_its_room_if_two_of_the_last_three_syncs_needed_it() {
             demand.shrink(&mut queue, needed, 10);
         }
         assert_eq!(queue.capacity() >= 1000, is_kept, "{needs:?}");
+        assert!(queue.capacity() >= 10, "{needs:?} went below the floor");
     }
 }
