@@ -57,7 +57,7 @@ fn record(tasks: &mut BTreeMap<Key, Failures>, key: Key, now: Instant) -> Option
 }
 
 #[cfg(test)]
-pub(crate) mod event_counter;
+pub(crate) mod test_events;
 
 #[cfg(test)]
 mod tests {

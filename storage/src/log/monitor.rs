@@ -107,7 +107,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Log, Options, failures::event_counter::EventCounter, fs::sim::SimFs, stream::stall::IoSlot,
+        Log, Options, failures::test_events::EventCounter, fs::sim::SimFs, stream::stall::IoSlot,
     };
 
     #[test]

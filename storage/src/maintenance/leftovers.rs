@@ -105,7 +105,7 @@ impl Fs for Leftovers {
 mod tests {
     use super::*;
     use crate::{
-        failures::event_counter::EventCounter,
+        failures::test_events::EventCounter,
         fs::sim::{Call, EMFILE, Effect, Fault, SimFs, When},
     };
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     Entry, EntryId, Log, OnDamage, Options,
     error::InvalidBatch,
-    failures::event_counter::EventCounter,
+    failures::test_events::EventCounter,
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
