@@ -312,6 +312,25 @@ fn a_flipped_bit_in_the_marker_before_the_last_batch_loses_nothing() {
     }
 }
 
+#[test]
+fn a_flipped_bit_in_the_last_marker_is_not_taken_for_a_truncation() {
+    for (key, options) in [(None, small()), (Some(7), small()), (None, Options::new())] {
+        let mut subject = Subject::new(options, key);
+        subject.append(b"last".to_vec());
+        subject = subject.mark();
+        let marker = subject.headers().pop().unwrap();
+        assert!(marker.marker);
+        // The lengths of its sections and bodies.
+        for (at, bit) in (marker.at + 8..marker.at + 16).flat_map(|at| (0..8).map(move |n| (at, n)))
+        {
+            let (_, log) = subject.after(|fs, name| fs.flip_bit(Dir::Root, name, at as u64, bit));
+            let log = log.unwrap();
+            assert!(log.data_loss() <= Some(DataLoss::UnprovenTail), "{key:?}: {at}, bit {bit}");
+            assert_eq!(log.at(1).unwrap().payload, "last");
+        }
+    }
+}
+
 /// The unwritten sector differs from the written one in one bit.
 #[test]
 fn a_torn_write_whose_lost_sector_had_a_single_bit_set_is_not_corruption() {

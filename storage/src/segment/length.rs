@@ -97,9 +97,13 @@ impl LengthCheck {
         let lacks_header = |offset: u64| offset + BATCH_HEADER_LEN as u64 > segment.len;
         // Whether the file ends inside the next write: there is no room for the next header, or the
         // next batch or marker extends past the end of the file.
-        let ends_in_write = lacks_header(if end.marker_due { marker } else { end.valid_end })
-            || crosses_end(segment, end.valid_end, end.seq)?
+        let crosses = crosses_end(segment, end.valid_end, end.seq)?
             || crosses_end(segment, marker, end.seq.wrapping_sub(1))?;
+        // A flipped bit can make a complete write appear longer than the file.
+        let flipped_bit =
+            || segment.flipped_bit(&segment.read_context(None), end.valid_end, end.seq);
+        let ends_in_write = lacks_header(if end.marker_due { marker } else { end.valid_end })
+            || crosses && flipped_bit()?.is_none();
         let is_unaligned = !segment.len.is_multiple_of(PAGE);
         let reaches_end = ends_in_write || lacks_header(marker);
         // Choose the reserve that the writer must have left. If the file ends inside a write and a
