@@ -245,8 +245,8 @@ fn named_losses(plan: &Plan) -> Losses {
         from: plan.loss.map(|loss| loss.first).into_iter().chain(plan.unproven).min(),
         before: plan.trimmed.and(plan.after).map(|(first, _)| first),
         batches: false,
-        mark: changes_snapshot(plan, None),
-        slot: plan.slots_doubtful,
+        mark: has_step(plan, None, changes_snapshot),
+        slot: plan.slots_doubtful || has_step(plan, None, reverts_slot),
         vote: plan.vows_doubtful,
         record: plan.data_loss,
     };
@@ -255,8 +255,8 @@ fn named_losses(plan: &Plan) -> Losses {
             from: (group.fate == GroupOutcome::Doubtful).then_some(group.window.0),
             before: group.trimmed.map(|_| group.window.0),
             batches: false,
-            mark: changes_snapshot(plan, Some(group.key)),
-            slot: group.slots_doubtful,
+            mark: has_step(plan, Some(group.key), changes_snapshot),
+            slot: group.slots_doubtful || has_step(plan, Some(group.key), reverts_slot),
             vote: group.data_loss == Some(DataLoss::Vote),
             record: group.data_loss,
         };
@@ -265,14 +265,24 @@ fn named_losses(plan: &Plan) -> Losses {
     Losses { logs: groups.chain([(None, default_log)]).collect(), ..Losses::default() }
 }
 
-/// Whether a step marks another snapshot file in this group. A fetched copy has a new mark too.
-fn changes_snapshot(plan: &Plan, key: Key) -> bool {
+/// Whether `step` marks another snapshot file. A fetched copy has a new mark too.
+const fn changes_snapshot(step: &Step) -> bool {
+    matches!(step, Step::FallBack(_) | Step::FetchSnapshot(..))
+}
+
+/// Whether `step` gives a slot its value from before a lost batch.
+const fn reverts_slot(step: &Step) -> bool {
+    matches!(step, Step::Rewind(_, _, 1..))
+}
+
+/// Whether the plan has such a step for the group `key`.
+fn has_step(plan: &Plan, key: Key, is_wanted: fn(&Step) -> bool) -> bool {
     let mut group = None;
     plan.steps.iter().any(|step| {
         if let Step::RebuildGroup(rebuilt) = step {
             group = Some(*rebuilt);
         }
-        group == key && matches!(step, Step::FallBack(_) | Step::FetchSnapshot(..))
+        group == key && is_wanted(step)
     })
 }
 
