@@ -164,8 +164,8 @@ impl Tail {
     }
 
     /// Forgets the batches that end at or before `stable_end`.
-    fn forget(&mut self, stable_end: u64) -> Released {
-        let lens = [self.batches.len(), self.records.len()];
+    fn forget(&mut self, stable_end: u64, is_busy: bool) -> Released {
+        let lens = [self.batches.len(), self.records.len()].map(|len| is_busy.then_some(len));
         let count = self.batches.partition_point(|batch| batch.end <= stable_end);
         self.base = self.point_after(count);
         self.is_complete &= count == 0;
@@ -199,23 +199,24 @@ impl Writer {
     /// Lets the memory of the batches that no successor needs be reused. Call it after each sync
     /// and each rotation.
     pub(crate) fn evict(&mut self) -> Released {
-        self.evict_to(self.stream.options.recent_max, u64::MAX)
+        self.evict_to(self.stream.options.recent_max, true)
     }
 
-    /// Like [`Self::evict`], for an idle log.
-    pub(crate) fn release_memory(&mut self) -> Released {
-        self.evict_to(self.stream.options.recent_max.min(IDLE_LEN_MAX), 0)
+    /// Like [`Self::evict`], but keeps no room for later writes, and fewer batches if the log `is_idle`.
+    pub(crate) fn release_memory(&mut self, is_idle: bool) -> Released {
+        let len_max = if is_idle { IDLE_LEN_MAX } else { u64::MAX };
+        self.evict_to(self.stream.options.recent_max.min(len_max), false)
     }
 
-    fn evict_to(&mut self, memory: u64, demand_max: u64) -> Released {
+    fn evict_to(&mut self, memory: u64, is_busy: bool) -> Released {
         let Self { stream, tail, space, .. } = self;
         let stable_end = stream.offsets().stable_end();
         // A successor will replace a standby file, and can replace any other short segment.
         let is_kept = tail.is_complete && (space.is_using_standby() || tail.memory_use() <= memory);
-        let released = if is_kept { Vec::new() } else { tail.forget(stable_end) };
+        let released = if is_kept { Vec::new() } else { tail.forget(stable_end, is_busy) };
         // A reader searches for a batch from the start of its index row.
         let needed_from = tail.base.end.min(stable_end).saturating_sub(ROW_BYTES.into());
-        stream.active().release_recent(needed_from, memory, demand_max);
+        stream.active().release_recent(needed_from, memory, is_busy);
         released
     }
 }

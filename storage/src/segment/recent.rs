@@ -56,10 +56,11 @@ pub(crate) struct Demand([usize; 2]);
 impl Demand {
     /// Frees the room beyond `floor` items, unless two of the last three syncs needed much of it. One
     /// burst thus keeps no memory, and one short sync, such as that of a rotation, frees none.
-    pub(crate) fn shrink<T>(&mut self, queue: &mut VecDeque<T>, needed: usize, floor: usize) {
+    /// `need` is `None` outside of a sync, and no demand is then expected.
+    pub(crate) fn shrink<T>(&mut self, queue: &mut VecDeque<T>, need: Option<usize>, floor: usize) {
         let [a, b] = self.0;
-        self.0 = [needed, a];
-        let median = needed.clamp(a.min(b), a.max(b));
+        self.0 = need.map_or([0, 0], |need| [need, a]);
+        let median = need.map_or(0, |need| need.clamp(a.min(b), a.max(b)));
         if queue.capacity() > floor.max(4 * median) {
             queue.shrink_to(floor.max(2 * median));
         }
@@ -154,14 +155,14 @@ impl Segment {
     }
 
     /// Lets the ring drop the bytes before `needed_from`, as far as it would take more than `memory`.
-    /// Later writes are expected to need as much as the last ones, but at most `demand_max`.
-    pub(crate) fn release_recent(&self, needed_from: u64, memory: u64, demand_max: u64) {
+    /// If the log `is_busy`, it keeps the room that later writes are expected to need.
+    pub(crate) fn release_recent(&self, needed_from: u64, memory: u64, is_busy: bool) {
         let ring = &mut *self.ring_mut();
-        let needed = demand_max.min(ring.end() - ring.needed_from.clamp(ring.start, ring.end()));
+        let need = narrow(ring.end() - ring.needed_from.clamp(ring.start, ring.end()));
         // This leaves the room by which the ring grows.
         (ring.needed_from, ring.kept_len) = (needed_from, memory / 4 * 3);
         ring.evict_for(ring.end());
-        ring.demand.shrink(&mut ring.bytes, narrow(needed), narrow(memory - memory / 16));
+        ring.demand.shrink(&mut ring.bytes, is_busy.then_some(need), narrow(memory - memory / 16));
     }
 
     /// Drops the bytes before the sealed length, and gives the memory to `next` if it is then unused.

@@ -166,8 +166,10 @@ impl Worker {
             let written = wal.indexes.or_release(None, IndexWriter::write_pending);
             wal.report("write index files", written);
         }
-        if now - self.written_at >= CACHE_IDLE_TIME {
-            let released = wal.writer().release_memory();
+        let is_idle = now - self.written_at >= CACHE_IDLE_TIME;
+        // Without a worker, this call may be the last one before a pause.
+        if is_idle || !wal.options.background {
+            let released = wal.writer().release_memory(is_idle);
             drop(released);
         }
         wal.rotation.mark_damaged();

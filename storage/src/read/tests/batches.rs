@@ -161,7 +161,7 @@ fn an_idle_log_does_not_keep_the_batches_that_its_open_copied() {
             let now = std::time::Instant::now();
             crate::write::worker::Worker::new(now).run_tasks(log.wal(), now);
         }
-        drop(log.wal().writer().release_memory());
+        drop(log.wal().writer().release_memory(true));
         let held = log.wal().ring_capacity();
         assert!(held < 2 * expected[19].payload.len(), "{held} bytes after {report}");
         assert_reads(&log, &expected);

@@ -51,7 +51,7 @@ fn a_queue_keeps_its_room_if_two_of_the_last_three_syncs_needed_it() {
         let (mut queue, mut demand) = (VecDeque::<u8>::new(), Demand::default());
         for &needed in needs {
             queue.reserve_exact(needed);
-            demand.shrink(&mut queue, needed, 10);
+            demand.shrink(&mut queue, Some(needed), 10);
         }
         assert_eq!(queue.capacity() >= 1000, is_kept, "{needs:?}");
         assert!(queue.capacity() >= 10, "{needs:?} went below the floor");
