@@ -152,13 +152,18 @@ pub(crate) fn open_locked(
 ) -> Result<Opened> {
     let started = Instant::now();
     let _span = tracing::info_span!("open", log = %fs.root().display()).entered();
-    let diagnosis = match diagnose(&fs, &options) {
+    let examine = || match diagnose(&fs, &options) {
         Err(Error::Io { source, .. }) if is_unreadable(&source) => {
             tracing::warn!(error = %source, "failed to read part of the log; retrying");
-            diagnose_again(&fs, &options)?
+            diagnose_again(&fs, &options)
         }
-        found => found?,
+        found => found,
     };
+    let mut diagnosis = examine()?;
+    // A group stays corrupt once that is recorded, and a passing I/O error looks like a further loss.
+    if !diagnosis.newly_corrupt.is_empty() {
+        diagnosis = std::cmp::min_by_key(diagnosis, examine()?, |it| it.newly_corrupt.len());
+    }
     if handle == OpenAs::Log {
         diagnosis.newest.check_group0(&*fs)?;
     }

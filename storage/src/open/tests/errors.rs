@@ -8,7 +8,7 @@ use hardlog_effort::budget;
 use super::*;
 use crate::{
     OnDamage, Result,
-    fs::sim::{EMFILE, Effect, Fault, When},
+    fs::sim::{EIO, EMFILE, Effect, Fault, When},
     inspect::{self, LiveEntries, VerifyOptions},
     layout::index_name,
     repair::{self, RepairOptions},
@@ -93,10 +93,10 @@ fn damaged(damage: Damage) -> SimFs {
 }
 
 /// Calls `run` on a copy of `fs` for each of the `calls` that it makes, with that call failing.
-fn with_each_call_failing(fs: &SimFs, calls: u64, run: impl Fn(&SimFs, u64)) {
+fn with_each_call_failing(fs: &SimFs, calls: u64, code: i32, run: impl Fn(&SimFs, u64)) {
     for call in 0..calls {
         let copy = fs.kill_image();
-        copy.inject(Fault::once(When::Any(copy.calls() + call), Effect::Fail(EMFILE)));
+        copy.inject(Fault::once(When::Any(copy.calls() + call), Effect::Fail(code)));
         run(&copy, call);
     }
 }
@@ -109,7 +109,7 @@ fn readable_entries(fs: &SimFs) -> Result<[Option<Vec<bool>>; 3]> {
     Ok(KEYS.map(|key| groups.get(key).ok().map(readable)))
 }
 
-fn assert_opens_are_unaffected(damage: Damage) {
+fn assert_opens_are_unaffected(damage: Damage, code: i32) {
     let fs = damaged(damage);
     let control = fs.kill_image();
     let before = control.calls();
@@ -117,7 +117,7 @@ fn assert_opens_are_unaffected(damage: Damage) {
     let calls = control.calls() - before;
     drop(opened);
     let expected = readable_entries(&control).ok();
-    with_each_call_failing(&fs, calls, |fs, call| {
+    with_each_call_failing(&fs, calls, code, |fs, call| {
         if let Ok(found) = readable_entries(fs) {
             assert_eq!(Some(found), expected, "{damage:?}, call {call}");
         }
@@ -129,7 +129,15 @@ fn assert_opens_are_unaffected(damage: Damage) {
 #[test]
 #[ignore = "slow"]
 fn an_error_during_an_open_does_not_change_what_the_next_open_finds() {
-    ALL.into_iter().for_each(assert_opens_are_unaffected);
+    ALL.into_iter().for_each(|damage| assert_opens_are_unaffected(damage, EMFILE));
+}
+
+/// An index file or a header that cannot be read counts as lost, which can spread other damage.
+#[test]
+fn a_single_io_error_during_an_open_makes_no_further_group_corrupt() {
+    let damages = [Damage::MissingSegment, Damage::LastBatch, Damage::StaleCopy];
+    let damages = damages.into_iter().take(budget(1, 3));
+    damages.for_each(|damage| assert_opens_are_unaffected(damage, EIO));
 }
 
 /// Checks that `examine` returns the same as without an error, or `None` for a reported failure.
@@ -139,7 +147,7 @@ fn assert_fails_or_agrees<T: Debug + PartialEq>(examine: impl Fn(&SimFs) -> Opti
         let before = fs.calls();
         let expected = examine(&fs);
         assert!(expected.is_some(), "{damage:?}: it fails even without an error");
-        with_each_call_failing(&fs, fs.calls() - before, |fs, call| {
+        with_each_call_failing(&fs, fs.calls() - before, EMFILE, |fs, call| {
             let found = examine(fs);
             assert!(
                 found.is_none() || found == expected,
