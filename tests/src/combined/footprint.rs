@@ -153,6 +153,8 @@ impl World {
     /// Drops the store, and compares the memory that this frees with the store's limits.
     fn check_memory(&mut self) -> Check {
         let limit = self.memory_limit();
+        // The drop deletes the files for future segments, whose simulated pages are on the heap too.
+        let _pages = self.disk.fs.kill_image();
         let (ended, held) = freed_by(|| self.end_session(Stop::Drop));
         ended?;
         self.trace(format_args!("  the store held {held} of {limit} bytes of memory"));
