@@ -127,7 +127,7 @@ impl FilePool {
         // A file from an earlier open may have unwritten blocks, or payloads that are still mapped.
         // A suspect file, such as one whose sync failed, may have unreadable blocks.
         let is_sound = segment.created_by_process && !segment.is_suspect();
-        let fits = is_sound && segment.preallocated_len() <= self.file_len_max;
+        let fits = is_sound && segment.disk_len() <= self.file_len_max;
         if self.options.reuse_files == 0 || !fits {
             return false;
         }

@@ -103,6 +103,23 @@ fn a_trimmed_file_becomes_a_segment_again_and_only_after_a_rotation() {
     assert_readable(&log);
 }
 
+/// A standby file can be longer than the part of it that a segment uses.
+#[test]
+fn a_file_that_is_longer_than_a_segment_is_not_kept() {
+    let fs = SimFs::new(1);
+    let mut log = log_in_recycled_file(&fs);
+    let name = segment_name(active_id(&log));
+    fs.open(Dir::Root, &name, crate::fs::Access::ReadWrite).unwrap().allocate(72 << 10).unwrap();
+    log.trim_prefix(log.last_log_index().unwrap()).unwrap();
+    log.reclaim().unwrap();
+    (0..2).for_each(|_| log.rotate_now().unwrap());
+    log.append_commands(1, ["last"]).unwrap();
+    log.sync().unwrap();
+    trim(&mut log);
+    assert!(!fs.names(Dir::Root).contains(&name));
+    assert!(!pool_files(&fs).contains(&format!("spare-of-{name}")), "{:?}", pool_files(&fs));
+}
+
 #[test]
 fn no_file_is_kept_if_recycling_is_disabled() {
     let fs = SimFs::new(1);
