@@ -172,7 +172,8 @@ impl History {
 /// Compares `found` with `states[0]`, allowing votes and groups from any of `newer`.
 fn compare(states: &[State], newer: &[State], found: &Recovered, losses: &Losses) -> Check {
     for key in newer[0].keys().filter(|key| !found.contains_key(key)) {
-        ensure!(newer.iter().any(|state| !state.contains_key(key)), "group {key:?} is missing");
+        let may_lack = losses.groups || newer.iter().any(|state| !state.contains_key(key));
+        ensure!(may_lack, "group {key:?} is missing");
     }
     for (key, view) in found {
         let versions = || newer.iter().filter_map(|state| state.get(key));
