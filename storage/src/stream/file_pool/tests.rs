@@ -110,14 +110,11 @@ fn a_file_that_is_longer_than_a_segment_is_not_kept() {
     let mut log = log_in_recycled_file(&fs);
     let name = segment_name(active_id(&log));
     fs.open(Dir::Root, &name, crate::fs::Access::ReadWrite).unwrap().allocate(72 << 10).unwrap();
-    log.trim_prefix(log.last_log_index().unwrap()).unwrap();
-    log.reclaim().unwrap();
-    (0..2).for_each(|_| log.rotate_now().unwrap());
-    log.append_commands(1, ["last"]).unwrap();
-    log.sync().unwrap();
-    trim(&mut log);
-    assert!(!fs.names(Dir::Root).contains(&name));
-    assert!(!pool_files(&fs).contains(&format!("spare-of-{name}")), "{:?}", pool_files(&fs));
+    let segment = Arc::clone(log.wal().writer().stream.active());
+    fill(&mut log);
+    assert_eq!((segment.preallocated_len(), segment.disk_len()), (64 << 10, 72 << 10));
+    let mut pool = super::FilePool::new(&log.wal().fs, &options());
+    assert!(!pool.recycle(&segment));
 }
 
 #[test]
