@@ -58,9 +58,10 @@ pub(super) fn verify_in_place(
             let range = position(batch.offset)?..position(batch.end)?;
             tail[range].copy_from_slice(&batch.bytes(segment));
         }
-        // A torn write is harmless, because it changes no byte of an intact batch.
-        let range = position(next.sealed_at.end)?..position(point.end)?;
-        write_full(&*file, &tail[range], next.sealed_at.end)?;
+        // A torn write is harmless, because it changes no byte of an intact batch. But a failed
+        // writeback damages whole blocks, so skip the last one with sealed bytes, which is durable.
+        let from = next.sealed_at.end.next_multiple_of(block).min(point.end);
+        write_full(&*file, &tail[position(from)?..position(point.end)?], from)?;
         match is_on_device(&mut tail) {
             Ok(true) => {}
             // The sync has covered pages that this process wrote, so it is proof enough.
@@ -87,7 +88,7 @@ mod tests {
 
     use crate::{
         Log, Options,
-        fs::sim::{Call, SimFs},
+        fs::sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
     };
 
     /// Opens a killed log with a long unsynced tail on a full disk, and counts the writes.
@@ -111,5 +112,43 @@ mod tests {
     #[test]
     fn the_tail_is_written_again_if_a_direct_read_may_come_from_a_cache() {
         assert_eq!(writes_of_open(false), writes_of_open(true) + 1);
+    }
+
+    /// The successor copies the tail after such a failure, but not the batches before it.
+    #[test]
+    fn a_failed_sync_of_the_rewritten_tail_damages_no_sealed_batch() {
+        let options = Options::new().segment_size(4 << 20).background(false);
+        for (is_killed, failure_count) in [(true, 1), (true, 2), (false, 2), (false, 3)] {
+            let mut disk = SimFs::new(1);
+            let mut log = Log::create_on(Arc::new(disk.clone()), options.clone()).unwrap();
+            (0..600).for_each(|_| _ = log.append_commands(1, [vec![7; 3000]]).unwrap());
+            log.sync().unwrap();
+            log.append_commands(1, [vec![7; 100]]).unwrap();
+            log.sync().unwrap();
+            log.append_commands(1, [vec![8; 200_000]]).unwrap();
+            if is_killed {
+                disk = disk.kill_image();
+                disk.disable_cache_bypass();
+            }
+            disk.set_capacity(Some(disk.used()));
+            let first = disk.count(Call::Sync) + u64::from(is_killed);
+            for number in first..first + failure_count {
+                disk.inject(Fault::once(When::Kind(Call::Sync, number), Effect::Fail(EIO)));
+            }
+            if is_killed {
+                log = Log::open_on(Arc::new(disk.clone()), options.clone()).unwrap().0;
+            } else {
+                let _ = log.sync();
+            }
+            disk.clear_faults();
+            log.save_vote(2, 1).unwrap();
+            log.sync().unwrap();
+            for image in disk.crash_images(Model::Strict, 12, &mut Rng::new(1)) {
+                image.fs.set_capacity(None);
+                let (log, _) = Log::open_on(Arc::new(image.fs), options.clone()).unwrap();
+                let lost = (590..=601).find(|index| log.at(*index).is_err());
+                assert_eq!(lost, None, "killed: {is_killed}, {failure_count} failures");
+            }
+        }
     }
 }
