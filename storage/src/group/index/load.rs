@@ -1,6 +1,6 @@
 //! Reads `.idx` files, which let callers avoid scanning sealed segments.
 //!
-//! All functions return `None` if the file is missing, too large or corrupt, or has unreadable
+//! Most functions return `None` if the file is missing, too large or corrupt, or has unreadable
 //! sectors. They return `Io` for any other error, because the file may be the only complete
 //! description of a damaged segment.
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     error::{Error, Result, unless_lost},
-    fs::{Access, Dir, File, Fs, read_full},
+    fs::{Access, Dir, File, Fs, disk::is_unreadable, read_full},
     layout::{SegmentId, index_name},
     segment::{
         header::{Predecessor, SegmentHeader},
@@ -30,10 +30,7 @@ impl IndexFile {
 
     /// Like [`Self::read`], but reuses `buf`. Faulting in a new buffer takes longer than the read.
     pub(crate) fn read_into(fs: &dyn Fs, id: SegmentId, buf: &mut Vec<u8>) -> Result<Option<Self>> {
-        IndexReader::with(fs, id, |file| {
-            let Some(len) = file.prefix_len()? else { return Ok(None) };
-            Ok(file.read(0..len, buf)?.then(|| Self::decode(buf, file.len)).flatten())
-        })
+        IndexReader::with(fs, id, |file| file.decode(buf))
     }
 
     /// Passes the rows of each group to `each`. Returns false as soon as some are not intact.
@@ -115,8 +112,15 @@ impl RowWindow {
 
 /// Returns the point at which a segment was sealed, according to its own index file. `last_seq` is
 /// 0 if that file flags the segment as [damaged](SegmentIdentity::damaged).
+///
+/// # Errors
+/// `Io`, also for an unreadable sector. The file may be the only evidence of a lost successor, so the
+/// caller must retry before it does without.
 pub(crate) fn read_sealed_end(fs: &dyn Fs, header: &SegmentHeader) -> Result<Option<Predecessor>> {
-    let Some(file) = IndexFile::read(fs, header.id)? else { return Ok(None) };
+    let found = IndexReader::try_with(fs, header.id, |file| file.decode(&mut Vec::new()));
+    let may_pass = matches!(&found, Err(Error::Io { source, .. }) if is_unreadable(source));
+    let found = if may_pass { found? } else { unless_lost(found)?.flatten() };
+    let Some(file) = found else { return Ok(None) };
     let SegmentIdentity { log_id, id, salt, end, last_seq } = file.identity;
     let is_same_segment = (log_id, salt) == (header.log_id, header.salt);
     Ok(is_same_segment.then_some(Predecessor { id, salt, sealed_len: end, last_seq }))
@@ -143,17 +147,29 @@ struct IndexReader {
 }
 
 impl IndexReader {
-    /// Opens the index file of segment `id` and passes it to `read`.
+    /// Opens the index file of segment `id` and passes it to `read`. Returns `None` if it is lost.
     fn with<T>(
         fs: &dyn Fs,
         id: SegmentId,
         read: impl FnOnce(&Self) -> io::Result<Option<T>>,
     ) -> Result<Option<T>> {
+        unless_lost(Self::try_with(fs, id, read)).map(Option::flatten)
+    }
+
+    fn try_with<T>(
+        fs: &dyn Fs,
+        id: SegmentId,
+        read: impl FnOnce(&Self) -> io::Result<T>,
+    ) -> Result<T> {
         let name = index_name(id);
         let file = fs.open(Dir::Root, &name, Access::Read);
         let found = file.and_then(|file| read(&Self { len: file.len()?, file }));
-        let found = found.map_err(|e| Error::io("read", fs.file_path(Dir::Root, &name), e));
-        unless_lost(found).map(Option::flatten)
+        found.map_err(|e| Error::io("read", fs.file_path(Dir::Root, &name), e))
+    }
+
+    fn decode(&self, buf: &mut Vec<u8>) -> io::Result<Option<IndexFile>> {
+        let Some(len) = self.prefix_len()? else { return Ok(None) };
+        Ok(self.read(0..len, buf)?.then(|| IndexFile::decode(buf, self.len)).flatten())
     }
 
     /// Returns the length of the prefix, if the start and the length of the file are plausible.

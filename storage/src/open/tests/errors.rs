@@ -132,12 +132,12 @@ fn an_error_during_an_open_does_not_change_what_the_next_open_finds() {
     ALL.into_iter().for_each(|damage| assert_opens_are_unaffected(damage, EMFILE));
 }
 
-/// An index file or a header that cannot be read counts as lost, which can spread other damage.
+/// An index file or a header that cannot be read counts as lost, which can hide or spread other damage.
 #[test]
-fn a_single_io_error_during_an_open_makes_no_further_group_corrupt() {
-    let damages = [Damage::MissingSegment, Damage::LastBatch, Damage::StaleCopy];
-    let damages = damages.into_iter().take(budget(1, 3));
-    damages.for_each(|damage| assert_opens_are_unaffected(damage, EIO));
+fn a_single_io_error_during_an_open_does_not_change_what_it_finds() {
+    let missing = [Damage::MissingSegment, Damage::MissingNewestSegment];
+    let damages = missing.into_iter().chain(ALL.into_iter().filter(|it| !missing.contains(it)));
+    damages.take(budget(2, ALL.len())).for_each(|damage| assert_opens_are_unaffected(damage, EIO));
 }
 
 /// Checks that `examine` returns the same as without an error, or `None` for a reported failure.
