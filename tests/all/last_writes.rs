@@ -331,6 +331,30 @@ fn a_flipped_bit_in_the_last_marker_is_not_taken_for_a_truncation() {
     }
 }
 
+#[test]
+fn a_flipped_bit_does_not_hide_a_cut_in_or_after_a_long_marker() {
+    let mut subject = Subject::new(small(), Some(7));
+    for key in 1..7 {
+        subject.log.save_meta(key, Class::Promise, &[7; 900]).unwrap();
+    }
+    subject.append(b"first".to_vec());
+    subject = subject.mark();
+    let [.., last, marker] = &subject.headers()[..] else { panic!("too few batches") };
+    assert!(marker.marker && marker.end - marker.at > PAGE);
+    subject.append(vec![1; 2 * PAGE]);
+    subject.log.save_vote(99, 2).unwrap();
+    subject.log.sync().unwrap();
+    let zero_header = (marker.at + PAGE, last.end + 5);
+    let length = (marker.end.next_multiple_of(PAGE), marker.at + 10);
+    for (cut, at) in [zero_header, length] {
+        let (_, log) = subject.after(|fs, name| {
+            fs.truncate_file(Dir::Root, name, cut as u64);
+            fs.flip_bit(Dir::Root, name, at as u64, 0);
+        });
+        assert_eq!(log.unwrap().data_loss(), Some(DataLoss::Vote), "cut at {cut}, bit at {at}");
+    }
+}
+
 /// The unwritten sector differs from the written one in one bit.
 #[test]
 fn a_torn_write_whose_lost_sector_had_a_single_bit_set_is_not_corruption() {

@@ -23,6 +23,8 @@ pub(crate) struct FlippedBit {
     pub(crate) bit: u8,
     /// The batch as it was written, or `None` if the bit is in a marker or the zero header before it.
     pub(crate) batch: Option<FoundBatch>,
+    /// The end of the batch or marker, or `None` if the bit is in a zero header.
+    pub(crate) end: Option<u64>,
 }
 
 /// The right value of a byte with a flipped bit. An open writes it, and the tools
@@ -36,7 +38,7 @@ pub(crate) struct Correction {
 impl SegmentFile {
     /// Returns the correction of a `flipped` bit in a recycled file or in the metadata of a batch.
     pub(super) fn correction(&self, flipped: Option<FlippedBit>) -> Result<Option<Correction>> {
-        let Some(FlippedBit { offset, bit, batch }) = flipped else { return Ok(None) };
+        let Some(FlippedBit { offset, bit, batch, .. }) = flipped else { return Ok(None) };
         let metadata_end = batch.map_or(0, |at| at.offset + at.header.metadata_len() as u64);
         if !self.header.recycled && offset >= metadata_end {
             return Ok(None);
@@ -61,7 +63,8 @@ impl SegmentFile {
             1 => {
                 let at = header.iter().take_while(|byte| **byte == 0).count();
                 let bit = header[at].trailing_zeros().to_le_bytes()[0];
-                return Ok(Some(FlippedBit { offset: valid_end + at as u64, bit, batch: None }));
+                let offset = valid_end + at as u64;
+                return Ok(Some(FlippedBit { offset, bit, batch: None, end: None }));
             }
             _ => valid_end,
         };
@@ -80,7 +83,12 @@ impl SegmentFile {
             let batch = Some(found).filter(|at| !at.header.is_marker());
             let is_torn = self.may_be_unwritten(start, offset)?;
             let bit = (bit % 8).to_le_bytes()[0];
-            return Ok((!is_torn).then_some(FlippedBit { offset, bit, batch }));
+            return Ok((!is_torn).then_some(FlippedBit {
+                offset,
+                bit,
+                batch,
+                end: Some(found.end()),
+            }));
         }
         Ok(None)
     }

@@ -100,10 +100,12 @@ impl LengthCheck {
         let crosses = crosses_end(segment, end.valid_end, end.seq)?
             || crosses_end(segment, marker, end.seq.wrapping_sub(1))?;
         // A flipped bit can make a complete write appear longer than the file.
-        let flipped_bit =
-            || segment.flipped_bit(&segment.read_context(None), end.valid_end, end.seq);
+        let is_complete = || -> Result<bool> {
+            let found = segment.flipped_bit(&segment.read_context(None), end.valid_end, end.seq)?;
+            Ok(found.and_then(|it| it.end).is_some_and(|end| !lacks_header(marker_offset(end))))
+        };
         let ends_in_write = lacks_header(if end.marker_due { marker } else { end.valid_end })
-            || crosses && flipped_bit()?.is_none();
+            || crosses && !is_complete()?;
         let is_unaligned = !segment.len.is_multiple_of(PAGE);
         let reaches_end = ends_in_write || lacks_header(marker);
         // Choose the reserve that the writer must have left. If the file ends inside a write and a
