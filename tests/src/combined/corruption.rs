@@ -168,6 +168,10 @@ impl World {
             let before = self.disk.positions.range(..batch.header.seq).next_back();
             fault.rollback = tolerance.map(|it| (it, before.map_or(0, |(_, position)| *position)));
             fault.is_in_state = batch.header.state;
+            fault.cuts_only_state = batch.header.state
+                && tolerance == Some(Tolerance::TruncatedSegment)
+                && self.disk.fs.names(Dir::Root).iter().filter(|it| it.ends_with(".wal")).count()
+                    == 1;
             fault.is_in_chain = !fault.groups.is_empty() && fault.rollback.is_none();
             fault.lacks_index = self.disk.corrupted_indexes.contains(&batch.segment);
             let file = self.disk.fs.read_file(Dir::Root, &fault.file).unwrap_or_default();

@@ -32,6 +32,8 @@ pub(super) struct MediaFault {
     /// history of the last state before the damage.
     pub(super) rollback: Option<(Tolerance, usize)>,
     pub(super) is_in_state: bool,
+    /// It truncates State, and no older segment lists the groups.
+    pub(super) cuts_only_state: bool,
     /// No later marker or State repeats the votes.
     pub(super) may_hide_votes: bool,
     /// The chain of segments still has this gap. A refill or a repair of groups leaves it in place.

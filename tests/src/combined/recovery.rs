@@ -47,7 +47,7 @@ impl World {
         let damage = self.disk.damage.clone();
         losses.rollback = damage.rollback().map(|(_, position)| position);
         losses.votes = matches!(damage.rollback(), Some((Tolerance::TruncatedSegment, _)));
-        losses.groups = losses.votes && damage.faults.iter().any(|fault| fault.is_in_state);
+        losses.groups = damage.faults.iter().any(|fault| fault.cuts_only_state);
         ensure!(losses.votes || !store.report.vote_maybe_lost(), "false alarm: {}", store.report);
         let found = self.read_store(&store, &damage)?;
         self.check_loss_records(&store, &losses)?;

@@ -16,7 +16,7 @@ pub(crate) struct Losses {
     pub(crate) rollback: Option<usize>,
     /// The rollback includes the votes and the set of groups.
     pub(crate) votes: bool,
-    /// The cut has destroyed State, which may have been the only record of a group.
+    /// The cut has destroyed State, which was the only record of the groups.
     pub(crate) groups: bool,
     pub(crate) logs: BTreeMap<Key, LogLoss>,
 }
