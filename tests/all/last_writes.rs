@@ -333,7 +333,7 @@ fn a_flipped_bit_in_the_last_marker_is_not_taken_for_a_truncation() {
 
 #[test]
 fn a_flipped_bit_does_not_hide_a_cut_in_or_after_a_long_marker() {
-    let mut subject = Subject::new(small(), Some(7));
+    let mut subject = Subject::new(small(), None);
     for key in 1..7 {
         subject.log.save_meta(key, Class::Promise, &[7; 900]).unwrap();
     }
