@@ -74,13 +74,15 @@ impl<'a> RecoveredDisk<'a> {
     /// Whether the loss leaves no evidence: all non-zero bytes of the lost final batches were in
     /// one sector, which was zeroed or reverted to its old contents.
     fn is_undetectable_loss(&self, ledger: &Ledger, lost: &[u64]) -> bool {
-        let Self { fault, undamaged, .. } = *self;
+        let Self { fault, undamaged, found } = *self;
         let Some(Fault::Rot { file, sector, how: "zero" | "stale" }) = fault else { return false };
         let segments = evidence::segments(undamaged);
         let Some(segment) = segments.iter().find(|s| s.name == *file) else { return false };
         let bytes = undamaged.read_file(hardlog::fs::Dir::Root, file).unwrap_or_default();
         let hit = sector * SECTOR..(sector + 1) * SECTOR;
-        let is_hit = |h: &&BatchHeader| h.at < hit.end && h.end > hit.start;
+        // The old contents may already have had a marker, which is then no evidence.
+        let damaged = found.read_file(hardlog::fs::Dir::Root, file).unwrap_or_default();
+        let is_hit = |h: &&BatchHeader| damaged.get(h.at..h.end) != bytes.get(h.at..h.end);
         let hard_state_marker = |h: &BatchHeader| {
             let first = segment.headers.iter().find(|m| m.marker && m.seq == h.seq);
             h.marker && ledger.changes_hard_state(h.seq) && first.is_some_and(|m| m.at == h.at)
