@@ -70,15 +70,16 @@ impl EntryWriter for ModelLog {
     }
 }
 
-/// Runs `work` concurrently for each number below `n`. This thread takes no part, because loom lets
-/// a late `unpark` end a `join`, and then panics.
+/// Runs `work` concurrently for each number below `n`, the last one on this thread.
 fn each<T: 'static>(log: &Arc<ModelLog>, n: u64, work: fn(&Arc<ModelLog>, u64) -> T) -> Vec<T> {
     let spawn = |at| {
         let log = Arc::clone(log);
         thread::spawn(move || work(&log, at))
     };
-    let threads: Vec<_> = (0..n).map(spawn).collect();
-    threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    let threads: Vec<_> = (0..n - 1).map(spawn).collect();
+    let last = work(log, n - 1);
+    let others = threads.into_iter().map(|thread| thread.join().unwrap());
+    others.chain(std::iter::once(last)).collect()
 }
 
 #[test]

@@ -2,13 +2,41 @@
 
 use std::time::Instant;
 
-pub(crate) use loom::{
-    sync::{
-        Condvar, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
-    },
-    thread::{self, Thread},
+pub(crate) use loom::sync::{
+    Condvar, Mutex, MutexGuard,
+    atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
 };
+
+pub(crate) use self::thread::Thread;
+
+/// A model of parking. loom's own `unpark` also wakes a thread that waits in `join`, and then panics.
+pub(crate) mod thread {
+    use std::sync::Arc;
+
+    use loom::sync::Notify;
+    pub(crate) use loom::thread::yield_now;
+
+    #[derive(Clone, Debug, Default)]
+    pub(crate) struct Thread(Arc<Notify>);
+
+    loom::thread_local! {
+        static CURRENT: Thread = Thread::default();
+    }
+
+    impl Thread {
+        pub(crate) fn unpark(&self) {
+            self.0.notify();
+        }
+    }
+
+    pub(crate) fn current() -> Thread {
+        CURRENT.with(Thread::clone)
+    }
+
+    pub(crate) fn park() {
+        current().0.wait();
+    }
+}
 
 /// loom has no clock, so no deadline passes while a thread is running.
 pub(crate) const fn has_passed(_deadline: Instant) -> bool {
