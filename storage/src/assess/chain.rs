@@ -27,7 +27,7 @@ use crate::{
     batch::groups::{GroupNumber, SharedState},
     entry::{Index, LogId},
     envelope::Mode,
-    error::{Reason, Result, unless_lost},
+    error::{Reason, Result, unless_gone, unless_lost},
     fs::Fs,
     group::{index::load::read_sealed_end, retention::needs_older},
     layout::SegmentId,
@@ -199,7 +199,7 @@ impl<'a> ChainWalk<'a> {
     }
 
     fn header(&self, id: SegmentId) -> Result<Option<SegmentHeader>> {
-        unless_lost(SegmentFile::open(self.fs, id).map(|file| file.header))
+        unless_gone(SegmentFile::open(self.fs, id).map(|file| file.header))
     }
 }
 

@@ -13,8 +13,8 @@ use super::{
     },
 };
 use crate::{
-    error::{Error, Result, unless_lost},
-    fs::{Access, Dir, File, Fs, disk::is_unreadable, read_full},
+    error::{Error, Result, unless_gone, unless_lost},
+    fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, index_name},
     segment::{
         header::{Predecessor, SegmentHeader},
@@ -118,9 +118,7 @@ impl RowWindow {
 /// caller must retry before it does without.
 pub(crate) fn read_sealed_end(fs: &dyn Fs, header: &SegmentHeader) -> Result<Option<Predecessor>> {
     let found = IndexReader::try_with(fs, header.id, |file| file.decode(&mut Vec::new()));
-    let may_pass = matches!(&found, Err(Error::Io { source, .. }) if is_unreadable(source));
-    let found = if may_pass { found? } else { unless_lost(found)?.flatten() };
-    let Some(file) = found else { return Ok(None) };
+    let Some(file) = unless_gone(found)?.flatten() else { return Ok(None) };
     let SegmentIdentity { log_id, id, salt, end, last_seq } = file.identity;
     let is_same_segment = (log_id, salt) == (header.log_id, header.salt);
     Ok(is_same_segment.then_some(Predecessor { id, salt, sealed_len: end, last_seq }))

@@ -22,10 +22,8 @@ pub(super) fn verify_in_place(
     segment: &Segment,
     next: &Handover,
 ) -> io::Result<Handover> {
-    let point = next
-        .tail
-        .last()
-        .map_or(next.sealed_at, |last| DurablePoint { end: last.end, seq: last.seq });
+    let last = next.tail.last();
+    let point = last.map_or(next.sealed_at, |last| DurablePoint { end: last.end, seq: last.seq });
     let block = fs.block();
     let start = block_start(next.sealed_at.end, block);
     let position = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
