@@ -345,8 +345,9 @@ fn a_flipped_bit_does_not_hide_a_cut_in_or_after_a_long_marker() {
     subject.log.save_vote(99, 2).unwrap();
     subject.log.sync().unwrap();
     let zero_header = (marker.at + PAGE, last.end + 5);
-    let length = (marker.end.next_multiple_of(PAGE), marker.at + 10);
-    for (cut, at) in [zero_header, length] {
+    let in_marker = (marker.at..marker.at + 64).chain([marker.end - 9]);
+    let after_marker = in_marker.map(|at| (marker.end.next_multiple_of(PAGE), at));
+    for (cut, at) in after_marker.chain([zero_header]) {
         let (_, log) = subject.after(|fs, name| {
             fs.truncate_file(Dir::Root, name, cut as u64);
             fs.flip_bit(Dir::Root, name, at as u64, 0);

@@ -51,6 +51,8 @@ pub(crate) struct Classification {
     pub(crate) tail: TailScan,
     /// The batch at the suspect point as it was written, if a flipped bit is the evidence.
     pub(crate) flipped_batch: Option<FoundBatch>,
+    /// The end of the batch or marker at the suspect point, if it is valid but for a flipped bit.
+    pub(crate) flipped_end: Option<u64>,
     pub(crate) correction: Option<Correction>,
 }
 
@@ -108,11 +110,12 @@ impl SegmentFile {
         };
         let mut flipped = None;
         if classify(&observed).1 == Verdict::Unproven {
-            // A damaged marker matters only if it keeps the reader from a later batch.
-            let matters = |bit: &FlippedBit| bit.batch.is_some() || tail.resume_at.is_some();
-            flipped = self.flipped_bit(&context, at.valid_end, at.seq)?.filter(matters);
-            observed.has_flipped_bit = flipped.is_some();
+            flipped = self.flipped_bit(&context, at.valid_end, at.seq)?;
         }
+        let flipped_end = flipped.and_then(|bit| bit.end);
+        // A damaged marker matters only if it keeps the reader from a later batch.
+        flipped.take_if(|bit| bit.batch.is_none() && tail.resume_at.is_none());
+        observed.has_flipped_bit = flipped.is_some();
         let (row, verdict) = classify(&observed);
         let evidence = match row {
             Row::BornEnd => Evidence::BornEnd(initial_synced_len),
@@ -128,7 +131,7 @@ impl SegmentFile {
         };
         let flipped_batch = flipped.and_then(|bit| bit.batch);
         let correction = self.correction(flipped.filter(|_| verdict == Verdict::Corrupt))?;
-        Ok(Classification { row, verdict, evidence, tail, flipped_batch, correction })
+        Ok(Classification { row, verdict, evidence, tail, flipped_batch, flipped_end, correction })
     }
 
     /// Returns the offset at which reading can continue if the corruption hit only markers.

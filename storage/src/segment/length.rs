@@ -91,21 +91,23 @@ impl LengthCheck {
         }
     }
 
-    /// Classifies the length of a segment whose valid data ends at `end`.
-    pub(super) fn finish(&self, segment: &SegmentFile, end: SuspectPoint) -> Result<LengthVerdict> {
+    /// Classifies the length of a segment whose valid data ends at `end`. `flipped_end` is the real
+    /// end of the next write, if that is complete but has a flipped bit.
+    pub(super) fn finish(
+        &self,
+        segment: &SegmentFile,
+        end: SuspectPoint,
+        flipped_end: Option<u64>,
+    ) -> Result<LengthVerdict> {
         let marker = marker_offset(end.valid_end);
         let lacks_header = |offset: u64| offset + BATCH_HEADER_LEN as u64 > segment.len;
         // Whether the file ends inside the next write: there is no room for the next header, or the
         // next batch or marker extends past the end of the file.
-        let crosses = crosses_end(segment, end.valid_end, end.seq)?
-            || crosses_end(segment, marker, end.seq.wrapping_sub(1))?;
-        // A flipped bit can make a complete write appear longer than the file.
-        let is_complete = || -> Result<bool> {
-            let found = segment.flipped_bit(&segment.read_context(None), end.valid_end, end.seq)?;
-            Ok(found.and_then(|it| it.end).is_some_and(|end| !lacks_header(marker_offset(end))))
-        };
         let ends_in_write = lacks_header(if end.marker_due { marker } else { end.valid_end })
-            || crosses && !is_complete()?;
+            || flipped_end.is_some_and(|end| lacks_header(marker_offset(end)))
+            || flipped_end.is_none()
+                && (crosses_end(segment, end.valid_end, end.seq)?
+                    || crosses_end(segment, marker, end.seq.wrapping_sub(1))?);
         let is_unaligned = !segment.len.is_multiple_of(PAGE);
         let reaches_end = ends_in_write || lacks_header(marker);
         // Choose the reserve that the writer must have left. If the file ends inside a write and a

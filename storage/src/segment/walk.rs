@@ -316,7 +316,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         self.hard_states.wrote_after_end.extend(&outcome.tail.groups);
         let mut ending = outcome.ending(end.valid_end, end.seq.wrapping_sub(1));
         if self.sealed.is_none() {
-            ending.length = self.length.finish(self.segment, end)?;
+            ending.length = self.length.finish(self.segment, end, outcome.flipped_end)?;
         }
         if ending.length == LengthVerdict::Truncated {
             ending.row = Some(Row::Otherwise);
