@@ -27,7 +27,7 @@ use crate::{
     batch::groups::{GroupNumber, SharedState},
     entry::{Index, LogId},
     envelope::Mode,
-    error::{Reason, Result, unless_gone, unless_lost},
+    error::{Reason, Result, unless_lost},
     fs::Fs,
     group::{index::load::read_sealed_end, retention::needs_older},
     layout::SegmentId,
@@ -198,8 +198,12 @@ impl<'a> ChainWalk<'a> {
         Ok(foreign)
     }
 
+    /// A media error may pass, so the open must retry before it deletes the file as obsolete.
     fn header(&self, id: SegmentId) -> Result<Option<SegmentHeader>> {
-        unless_gone(SegmentFile::open(self.fs, id).map(|file| file.header))
+        match SegmentFile::open(self.fs, id) {
+            Err(e) if e.is_unreadable() => Err(e),
+            opened => unless_lost(opened.map(|file| file.header)),
+        }
     }
 }
 

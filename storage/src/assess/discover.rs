@@ -18,12 +18,12 @@ use super::{
 };
 use crate::{
     error::{Evidence, Reason, Result, unless_lost},
-    group::index::{file::IndexFile, load::read_sealed_end},
+    group::index::{file::IndexFile, load::shows_successor},
     layout::{SegmentId, index_name},
     segment::{
         file::SegmentFile,
         flipped::Correction,
-        header::{BATCHES_OFFSET, Predecessor, SegmentHeader},
+        header::{BATCHES_OFFSET, SegmentHeader},
         segment_path,
     },
 };
@@ -98,7 +98,7 @@ impl Discovery<'_, '_> {
         let fs = self.request.fs;
         self.store.log_id = header.log_id;
         let is_newest_file = header.id == self.store.headers.newest;
-        self.store.is_newest_lost = !is_newest_file || self.check_unsealed(header).is_some();
+        self.store.is_newest_lost = !is_newest_file || self.has_lost_successor(header);
         let end = self.store.is_newest_lost.then(|| end_without_successor(fs, header));
         let sealed = end.and_then(|end| self.value(end)?);
         let mut records = None;
@@ -124,14 +124,14 @@ impl Discovery<'_, '_> {
     }
 
     /// Checks the index file of the newest segment. Only a sealed segment has one.
-    fn check_unsealed(&mut self, header: &SegmentHeader) -> Option<Predecessor> {
+    fn has_lost_successor(&mut self, header: &SegmentHeader) -> bool {
         let Request { fs, inventory, .. } = self.request;
         let id = header.id;
         // If a running writer has sealed the segment since the listing, its successor is not lost.
         // The file then still has every batch that was synced at the time of the listing.
-        inventory.indexes.get(&id)?;
-        let sealed = self.value(read_sealed_end(fs, header))?;
-        if sealed.is_some() {
+        let shown = inventory.indexes.contains_key(&id).then(|| shows_successor(fs, header));
+        let Some(is_sealed) = shown.and_then(|shown| self.value(shown)) else { return false };
+        if is_sealed {
             let name = index_name(id);
             let detail = format!(
                 "the index file {name} shows that segment {id} was sealed, so a newer one existed"
@@ -141,7 +141,7 @@ impl Discovery<'_, '_> {
         } else {
             self.report_index(id, "it belongs to no sealed segment and will be rebuilt or deleted");
         }
-        sealed
+        is_sealed
     }
 
     /// Adds the older segments to `chain`.

@@ -266,12 +266,17 @@ impl Error {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
+    /// Whether the disk failed to read a sector.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if crate::fs::disk::is_unreadable(source))
+    }
+
     /// Returns whether a file is missing, is not a regular file, is corrupt or has unreadable
     /// sectors. Other errors, such as a lack of descriptors or permission, say nothing about it.
     pub(crate) fn shows_loss(&self) -> bool {
         let Self::Io { source, .. } = self else { return matches!(self, Self::Corrupt(_)) };
         let is_irregular =
             source.kind() == io::ErrorKind::InvalidInput && source.raw_os_error().is_none();
-        self.is_not_found() || is_irregular || crate::fs::disk::is_unreadable(source)
+        self.is_not_found() || is_irregular || self.is_unreadable()
     }
 }

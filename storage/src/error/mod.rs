@@ -13,9 +13,9 @@ pub(crate) use self::{
     kinds::{Error, Result},
     shell::shell_quote,
 };
+use crate::entry::Index;
 #[doc(inline)]
 pub use crate::hard_state::HardStateError;
-use crate::{entry::Index, fs::disk::is_unreadable};
 
 /// Why a group cannot be opened, written to, added or removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -374,13 +374,6 @@ pub(crate) fn unless_lost<T>(result: Result<T>) -> Result<Option<T>> {
         Err(e) if e.shows_loss() => Ok(None),
         result => result.map(Some),
     }
-}
-
-/// Like [`unless_lost`], but keeps the error of an unreadable sector, which may pass. An open then
-/// retries, before it takes an irreversible step for lack of the file's evidence.
-pub(crate) fn unless_gone<T>(result: Result<T>) -> Result<Option<T>> {
-    let may_pass = matches!(&result, Err(Error::Io { source, .. }) if is_unreadable(source));
-    if may_pass { result.map(Some) } else { unless_lost(result) }
 }
 
 #[cfg(test)]

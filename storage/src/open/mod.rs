@@ -45,8 +45,8 @@ use crate::{
     entry::LogId,
     envelope::Codec,
     error::{Error, Evidence, Reason, Result},
-    fs::{Dir, Fs, LockState, disk::is_unreadable, reread::Reread},
-    group::{Version, index::load::read_sealed_end},
+    fs::{Dir, Fs, LockState, reread::Reread},
+    group::{Version, index::load::shows_successor},
     layout::SegmentId,
     metrics,
     open::batch_list::Keep,
@@ -153,8 +153,8 @@ pub(crate) fn open_locked(
     let started = Instant::now();
     let _span = tracing::info_span!("open", log = %fs.root().display()).entered();
     let examine = || match diagnose(&fs, &options) {
-        Err(Error::Io { source, .. }) if is_unreadable(&source) => {
-            tracing::warn!(error = %source, "failed to read part of the log; retrying");
+        Err(error) if error.is_unreadable() => {
+            tracing::warn!(%error, "failed to read part of the log; retrying");
             diagnose_again(&fs, &options)
         }
         found => found,
@@ -283,10 +283,9 @@ fn read_newest(
     options: &Options,
 ) -> Result<(SegmentOutline, Option<(Chain, ReplayState)>)> {
     let fs = &**shared;
-    if let Some(sealed) = read_sealed_end(fs, &found.header)? {
-        let offset = sealed.sealed_len;
+    if inventory.indexes.contains_key(&found.header.id) && shows_successor(fs, &found.header)? {
         let evidence = Evidence::IndexWithoutSuccessor;
-        return Err(Error::corrupt(&found.path, offset, Reason::MissingSegment, evidence));
+        return Err(Error::corrupt(&found.path, found.len, Reason::MissingSegment, evidence));
     }
     let keep = Keep { len_max: replace_max(options), block: Some(fs.block()) };
     let mut chain = None;

@@ -21,9 +21,7 @@ use crate::{
     envelope::{Codec, Settings},
     error::{Error, Evidence, Reason, Result},
     fs::{
-        Fs,
-        disk::is_unreadable,
-        lock_unpoisoned,
+        Fs, lock_unpoisoned,
         reread::{FAILURES_MAX, RETRY_PAUSE},
     },
     group::retention::ObsoleteSnapshots,
@@ -264,7 +262,7 @@ impl SnapshotStore {
                 self.files.fs.wait(RETRY_PAUSE);
             }
             match self.verify(id) {
-                Err(Error::Io { source, .. }) if is_unreadable(&source) => {}
+                Err(e) if e.is_unreadable() => {}
                 verified => return verified,
             }
         }

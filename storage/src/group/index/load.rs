@@ -13,7 +13,7 @@ use super::{
     },
 };
 use crate::{
-    error::{Error, Result, unless_gone, unless_lost},
+    error::{Error, Result, unless_lost},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, index_name},
     segment::{
@@ -112,16 +112,24 @@ impl RowWindow {
 
 /// Returns the point at which a segment was sealed, according to its own index file. `last_seq` is
 /// 0 if that file flags the segment as [damaged](SegmentIdentity::damaged).
-///
-/// # Errors
-/// `Io`, also for an unreadable sector. The file may be the only evidence of a lost successor, so the
-/// caller must retry before it does without.
 pub(crate) fn read_sealed_end(fs: &dyn Fs, header: &SegmentHeader) -> Result<Option<Predecessor>> {
-    let found = IndexReader::try_with(fs, header.id, |file| file.decode(&mut Vec::new()));
-    let Some(file) = unless_gone(found)?.flatten() else { return Ok(None) };
-    let SegmentIdentity { log_id, id, salt, end, last_seq } = file.identity;
+    Ok(read_identity(fs, header.id)?.and_then(|identity| sealed_end(identity, header)))
+}
+
+/// Returns whether an index file with the id of the newest segment shows that it had a successor.
+/// The name is the evidence, so a damaged file does too, and only that of another segment does not.
+pub(crate) fn shows_successor(fs: &dyn Fs, newest: &SegmentHeader) -> Result<bool> {
+    Ok(read_identity(fs, newest.id)?.is_none_or(|identity| sealed_end(identity, newest).is_some()))
+}
+
+fn read_identity(fs: &dyn Fs, id: SegmentId) -> Result<Option<SegmentIdentity>> {
+    Ok(IndexReader::with(fs, id, |file| file.decode(&mut Vec::new()))?.map(|file| file.identity))
+}
+
+fn sealed_end(identity: SegmentIdentity, header: &SegmentHeader) -> Option<Predecessor> {
+    let SegmentIdentity { log_id, id, salt, end, last_seq } = identity;
     let is_same_segment = (log_id, salt) == (header.log_id, header.salt);
-    Ok(is_same_segment.then_some(Predecessor { id, salt, sealed_len: end, last_seq }))
+    is_same_segment.then_some(Predecessor { id, salt, sealed_len: end, last_seq })
 }
 
 /// Returns the index file of segment `id` with its identity replaced by `identity`.
@@ -151,18 +159,11 @@ impl IndexReader {
         id: SegmentId,
         read: impl FnOnce(&Self) -> io::Result<Option<T>>,
     ) -> Result<Option<T>> {
-        unless_lost(Self::try_with(fs, id, read)).map(Option::flatten)
-    }
-
-    fn try_with<T>(
-        fs: &dyn Fs,
-        id: SegmentId,
-        read: impl FnOnce(&Self) -> io::Result<T>,
-    ) -> Result<T> {
         let name = index_name(id);
         let file = fs.open(Dir::Root, &name, Access::Read);
         let found = file.and_then(|file| read(&Self { len: file.len()?, file }));
-        found.map_err(|e| Error::io("read", fs.file_path(Dir::Root, &name), e))
+        let found = found.map_err(|e| Error::io("read", fs.file_path(Dir::Root, &name), e));
+        unless_lost(found).map(Option::flatten)
     }
 
     fn decode(&self, buf: &mut Vec<u8>) -> io::Result<Option<IndexFile>> {

@@ -18,7 +18,6 @@ use crate::{
     entry::EntryId,
     error::{Error, Result},
     fs::{
-        disk::is_unreadable,
         paced::IO_STEP,
         reread::{FAILURES_MAX, RETRY_PAUSE},
     },
@@ -97,8 +96,7 @@ impl<'a> Turn<'a> {
 
     fn run(mut self) {
         let result = self.verify_chunks();
-        let has_device_error =
-            matches!(&result, Err(Error::Io { source, .. }) if is_unreadable(source));
+        let has_device_error = result.as_ref().is_err_and(Error::is_unreadable);
         let failure_count = if has_device_error { self.record.failure_count + 1 } else { 0 };
         let continued = |pause: Option<Duration>| ScrubRecord {
             failure_count,

@@ -140,6 +140,24 @@ fn a_single_io_error_during_an_open_does_not_change_what_it_finds() {
     damages.take(budget(2, ALL.len())).for_each(|damage| assert_opens_are_unaffected(damage, EIO));
 }
 
+#[test]
+fn a_damaged_index_file_still_shows_that_the_newest_segment_is_missing() {
+    let harms: [fn(&SimFs, &str); 3] = [
+        |fs, name| fs.flip_bit(Dir::Root, name, 30, 0),
+        |fs, name| fs.truncate_file(Dir::Root, name, 0),
+        |fs, name| fs.make_unreadable(Dir::Root, name, 0),
+    ];
+    for (case, harm) in harms.into_iter().enumerate() {
+        let fs = damaged(Damage::MissingNewestSegment);
+        harm(&fs, &index_name(newest(&fs)));
+        let refusal = Groups::open_on(on(&fs), options()).map(drop).unwrap_err();
+        let Error::Corrupt(damage) = refusal else { panic!("case {case}: {refusal}") };
+        assert_eq!(damage.evidence, Evidence::IndexWithoutSuccessor, "case {case}");
+        let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
+        assert!(report.findings.iter().any(|it| it.code == inspect::Code::W301), "case {case}");
+    }
+}
+
 /// Checks that `examine` returns the same as without an error, or `None` for a reported failure.
 fn assert_fails_or_agrees<T: Debug + PartialEq>(examine: impl Fn(&SimFs) -> Option<T>) {
     for damage in ALL.into_iter().take(budget(2, ALL.len())) {

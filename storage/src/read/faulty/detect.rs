@@ -133,11 +133,8 @@ impl PublishedLog {
         {
             return Ok(entry);
         }
-        let may_lack_header = match &e {
-            Error::Io { source, .. } => is_unreadable(source),
-            Error::Corrupt(damage) => damage.reason == Reason::BatchHead,
-            _ => false,
-        };
+        let may_lack_header = e.is_unreadable()
+            || matches!(&e, Error::Corrupt(damage) if damage.reason == Reason::BatchHead);
         let rescued = may_lack_header.then(|| self.read_past_header(version, index)).flatten();
         rescued.unwrap_or(Err(e)).map_err(|e| self.record_fault(version, index, e))
     }
