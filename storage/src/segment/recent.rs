@@ -48,21 +48,21 @@ pub(crate) struct Ring {
     demand: Demand,
 }
 
-/// Decides how much of a queue's memory is kept for reuse. It holds the lengths that the queue needed
-/// before the last two syncs.
+/// Decides how much of a queue's memory is kept for reuse. It holds the greatest length that the queue
+/// needed before a sync, and the greatest that it needed twice. Both fade by 1/64 with each sync.
 #[derive(Debug, Default)]
 pub(crate) struct Demand([usize; 2]);
 
 impl Demand {
-    /// Frees the room beyond `floor` items, unless two of the last three syncs needed much of it. One
-    /// burst thus keeps no memory, and one short sync, such as that of a rotation, frees none.
+    /// Frees the room beyond `floor` items, unless two recent syncs needed much of it. One burst thus
+    /// keeps no memory, and a disk that stalls now and then does not make the queue grow each time.
     /// `need` is `None` outside of a sync, and no demand is then expected.
     pub(crate) fn shrink<T>(&mut self, queue: &mut VecDeque<T>, need: Option<usize>, floor: usize) {
-        let [a, b] = self.0;
-        self.0 = need.map_or([0, 0], |need| [need, a]);
-        let median = need.map_or(0, |need| need.clamp(a.min(b), a.max(b)));
-        if queue.capacity() > floor.max(4 * median) {
-            queue.shrink_to(floor.max(2 * median));
+        let [once, twice] = self.0.map(|len| len - len / 64);
+        self.0 = need.map_or([0, 0], |need| [need.max(once), need.min(once).max(twice)]);
+        let [_, expected] = self.0;
+        if queue.capacity() > floor.max(4 * expected) {
+            queue.shrink_to(floor.max(2 * expected));
         }
     }
 }

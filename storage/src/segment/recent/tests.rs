@@ -46,7 +46,8 @@ fn a_queue_keeps_its_room_if_two_of_the_last_three_syncs_needed_it() {
         (&[1000, 1000], true),
         (&[1000, 1000, 1], true),
         (&[1000, 1, 1000], true),
-        (&[1000, 1000, 1, 1], false),
+        (&[&[1000][..], &[1; 30], &[1000], &[1; 30]].concat(), true),
+        (&[&[1000, 1000][..], &[1; 100]].concat(), false),
     ] {
         let (mut queue, mut demand) = (VecDeque::<u8>::new(), Demand::default());
         for &needed in needs {
