@@ -130,7 +130,7 @@ impl Rotator<'_> {
             *handover = self.after_failure();
         }
         if handover.tail_len() > small {
-            match verify_in_place(&*self.core.fs, self.active(), handover) {
+            match verify_in_place(&*self.core.fs, &self.writer.stream, handover) {
                 Ok(verified) => *handover = verified,
                 Err(e) => {
                     tracing::warn!(error = %e, "failed to verify the log's tail; copying it");

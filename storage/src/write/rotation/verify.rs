@@ -9,29 +9,31 @@ use std::io::{self, ErrorKind};
 
 use crate::{
     batch::block_start,
+    core::tail::TailBatch,
     fs::{Access, Dir, File, Fs, read_full, write_full},
     layout::segment_name,
-    segment::Segment,
-    stream::offsets::DurablePoint,
+    stream::{Stream, offsets::DurablePoint},
     write::rotation::handover::Handover,
 };
 
-/// Returns a handover that seals `segment` after the batches that `next` would have copied.
+/// Returns a handover that seals the active segment after the batches that `next` would copy.
 pub(super) fn verify_in_place(
     fs: &dyn Fs,
-    segment: &Segment,
+    stream: &Stream,
     next: &Handover,
 ) -> io::Result<Handover> {
+    let segment = stream.active();
     let last = next.tail.last();
     let point = last.map_or(next.sealed_at, |last| DurablePoint { end: last.end, seq: last.seq });
     let block = fs.block();
     let start = block_start(next.sealed_at.end, block);
-    let position = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
+    let position = |offset: u64| usize::try_from(offset - start).expect("the tail is in memory");
+    let place = |batch: &TailBatch| position(batch.offset)..position(batch.end);
     let name = segment_name(segment.id());
     // Some file systems accept a direct read, and serve it from a cache.
     let has_direct_reads = fs.open(Dir::Root, &name, Access::Read)?.bypass_cache();
     let file = fs.open(Dir::Root, &name, Access::ReadWrite)?;
-    let mut tail = vec![0; position(point.end.next_multiple_of(block))?];
+    let mut tail = vec![0; position(point.end.next_multiple_of(block))];
     let is_on_device = |tail: &mut [u8]| -> io::Result<bool> {
         // DURABILITY: the successor will record that the tail is durable.
         file.sync()?;
@@ -39,13 +41,7 @@ pub(super) fn verify_in_place(
             return Err(ErrorKind::Unsupported.into());
         }
         read_direct(&*file, tail, start)?;
-        for batch in &next.tail {
-            let found = &tail[position(batch.offset)?..position(batch.end)?];
-            if *found != *batch.bytes(segment) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        Ok(next.tail.iter().all(|batch| tail[place(batch)] == *batch.bytes(segment)))
     };
     // A tail that cannot be read from the device is written again.
     if !is_on_device(&mut tail).unwrap_or(false) {
@@ -53,13 +49,13 @@ pub(super) fn verify_in_place(
         // Recovery tolerates their loss, so a read error is ignored.
         let _ = read_full(&*file, &mut tail, start);
         for batch in &next.tail {
-            let range = position(batch.offset)?..position(batch.end)?;
-            tail[range].copy_from_slice(&batch.bytes(segment));
+            tail[place(batch)].copy_from_slice(&batch.bytes(segment));
         }
         // A torn write is harmless, because it changes no byte of an intact batch. But a failed
-        // writeback damages whole blocks, so skip the last one with sealed bytes, which is durable.
-        let from = next.sealed_at.end.next_multiple_of(block).min(point.end);
-        write_full(&*file, &tail[position(from)?..position(point.end)?], from)?;
+        // writeback damages whole blocks, so skip the durable ones, which the next open trusts.
+        let durable_end = stream.offsets().sealable_end().max(next.sealed_at.end);
+        let from = durable_end.next_multiple_of(block).min(point.end);
+        write_full(&*file, &tail[position(from)..position(point.end)], from)?;
         match is_on_device(&mut tail) {
             Ok(true) => {}
             // The sync has covered pages that this process wrote, so it is proof enough.
@@ -110,6 +106,52 @@ mod tests {
     #[test]
     fn the_tail_is_written_again_if_a_direct_read_may_come_from_a_cache() {
         assert_eq!(writes_of_open(false), writes_of_open(true) + 1);
+    }
+
+    /// An open seals at the marker, whose block also holds the start of the long batch.
+    #[test]
+    fn a_failed_sync_of_the_rewritten_tail_damages_nothing_that_the_next_open_trusts() {
+        let options = Options::new().segment_size(4 << 20).background(false);
+        for (block, has_direct_reads, len) in
+            [(4096, false, 200_000), (65536, false, 200_000), (4096, true, 900_000)]
+        {
+            let open = |disk: &SimFs| {
+                if !has_direct_reads {
+                    disk.disable_cache_bypass();
+                }
+                let options = options.clone().create_if_missing(true);
+                Log::open_on(Arc::new(disk.clone()), options).unwrap().0
+            };
+            let disk = SimFs::new(1);
+            disk.set_block(block, block);
+            let mut log = open(&disk);
+            // With either block size, the marker starts a block.
+            let last = log.next_log_index() + 200;
+            while log.next_log_index() < last
+                || log.wal().writer().stream.offsets().end() % 65536 < 62000
+            {
+                log.append_commands(1, [vec![7; 3000]]).unwrap();
+            }
+            log.sync().unwrap();
+            log.marker_now().unwrap();
+            let long = log.next_log_index();
+            log.append_commands(1, [vec![8; len]]).unwrap();
+            log.sync().unwrap();
+            log.append_commands(1, [vec![9; 100]]).unwrap();
+            disk.set_capacity(Some(disk.used()));
+            for number in (disk.count(Call::Sync)..).take(4) {
+                disk.inject(Fault::once(When::Kind(Call::Sync, number), Effect::Fail(EIO)));
+            }
+            log.sync().unwrap_err();
+            let disk = disk.kill_image();
+            let mut log = open(&disk);
+            log.save_vote(2, 1).unwrap();
+            log.sync().unwrap();
+            for image in disk.crash_images(Model::Strict, 12, &mut Rng::new(1)) {
+                image.fs.set_capacity(None);
+                assert_eq!(open(&image.fs).at(long).unwrap().payload.len(), len, "block {block}");
+            }
+        }
     }
 
     /// The successor copies the tail after such a failure, but not the batches before it.
