@@ -12,7 +12,6 @@ use crate::{
     batch::{BATCH_HEADER_LEN, BatchHeader, crc, packed::LastBlock, stored::StoredEntry},
     entry::{Entry, Index},
     error::{Error, Evidence, Reason, Result},
-    fs::disk::is_unreadable,
     group::{
         Version,
         index::{RowLocation, read_len::footprint},
@@ -128,11 +127,10 @@ impl PublishedLog {
         index: Index,
     ) -> Result<(&'a Segment, PayloadRef)> {
         self.find_payload_by(version, index, |location| {
-            self.find_in_row(&location, index).or_else(|e| match &e {
-                Error::Io { source, .. } if is_unreadable(source) && !location.is_rewritten => {
-                    self.find_in_row(&self.skip_bad_sectors(location, index).ok_or(e)?, index)
-                }
-                _ => Err(e),
+            self.find_in_row(&location, index).or_else(|e| {
+                let may_skip = e.is_unreadable() && !location.is_rewritten;
+                let rest = may_skip.then(|| self.skip_bad_sectors(location, index)).flatten();
+                self.find_in_row(&rest.ok_or(e)?, index)
             })
         })
     }

@@ -1,14 +1,14 @@
 //! A lack of resources or permissions says nothing about the data, so it never changes the result
 //! of an open, a verification or a repair. It can only make them fail.
 
-use std::{fmt::Debug, ops::ControlFlow};
+use std::{fmt::Debug, ops::ControlFlow, time::Duration};
 
 use hardlog_effort::budget;
 
 use super::*;
 use crate::{
     OnDamage, Result,
-    fs::sim::{EIO, EMFILE, Effect, Fault, When},
+    fs::sim::{EIO, EMFILE, ENOSPC, Effect, Fault, Model, Rng, When},
     inspect::{self, LiveEntries, VerifyOptions},
     layout::index_name,
     repair::{self, RepairOptions},
@@ -155,6 +155,34 @@ fn a_damaged_index_file_still_shows_that_the_newest_segment_is_missing() {
         assert_eq!(damage.evidence, Evidence::IndexWithoutSuccessor, "case {case}");
         let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
         assert!(report.findings.iter().any(|it| it.code == inspect::Code::W301), "case {case}");
+    }
+}
+
+/// The newest segment's name is only in the page cache, and the open cannot sync the directory.
+#[test]
+fn a_read_only_log_renames_no_file_before_the_names_that_it_found_are_durable() {
+    let fail_syncs = |fs: &SimFs, count, code| {
+        for number in (fs.count(Call::SyncDir)..).take(count) {
+            fs.inject(Fault::once(When::Kind(Call::SyncDir, number), Effect::Fail(code)));
+        }
+    };
+    let killed = SimFs::new(1);
+    let mut log = Log::create_on(on(&killed), options()).unwrap();
+    (1..=3).for_each(|index| _ = log.append(&[entry(0, index)]).unwrap());
+    log.sync().unwrap();
+    fail_syncs(&killed, 1, EIO);
+    log.rotate_now().unwrap_err();
+    for (count, code) in [(2, EIO), (99, EIO), (99, ENOSPC)] {
+        let fs = killed.kill_image();
+        fail_syncs(&fs, count, code);
+        let (mut log, report) = Log::open_on(on(&fs), options()).unwrap();
+        assert!(report.read_only.is_some());
+        log.run_worker(Duration::from_secs(5));
+        let _ = log.save_vote(3, 1);
+        for image in fs.crash_images(Model::Strict, 40, &mut Rng::new(1)) {
+            let (log, _) = Log::open_on(Arc::new(image.fs), options()).unwrap();
+            assert_eq!(log.at(3).unwrap(), entry(0, 3), "{count} errors {code}");
+        }
     }
 }
 
