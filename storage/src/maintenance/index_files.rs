@@ -273,11 +273,6 @@ impl IndexWriter {
             // DURABILITY: a damaged segment may not be scannable. For any other, a torn or missing
             // index is rebuilt, and the sync only saves the next open that scan.
             file.sync()?;
-            if self.core.health.is_halted() {
-                // DURABILITY: this file is evidence of a successor, whose name an open may have
-                // failed to sync.
-                self.core.fs.sync_dir(Dir::Root)?;
-            }
             self.core.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
         });
         if let Err(e) = &written {

@@ -65,6 +65,11 @@ pub(super) fn commit(
     found: Diagnosis,
 ) -> Result<(Wal, RecoveryReport)> {
     let Diagnosis { codec, sealed, inventory, next_group, tail, faulty, mut report, .. } = found;
+    if !options.test_switches.omitted_sync.is(SyncPoint::FoundNames) {
+        // DURABILITY: the listed names may exist only in the page cache. Even a log that stays
+        // read-only counts their files as durable, and deletes the files that they replace.
+        fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", fs.root(), e))?;
+    }
     if found.plan.seals_all {
         let newest = &found.newest.segment;
         let file = fs.open(Dir::Root, &segment_name(newest.id()), Access::ReadWrite);
@@ -213,7 +218,7 @@ impl<'a> Committer<'a> {
     fn prepare(&mut self) -> Result<()> {
         let io = |e| Error::io("make directories in", self.wal.fs.root(), e);
         // On a full disk, the files in `tmp/` must still be adopted or deleted.
-        let mut result = match self.wal.fs.make_dirs().map_err(io) {
+        let result = match self.wal.fs.make_dirs().map_err(io) {
             full @ Err(Error::Full { .. }) => full,
             other => Ok(other?),
         };
@@ -233,12 +238,6 @@ impl<'a> Committer<'a> {
             let removed = remove_temporary(&*self.wal.fs, Dir::Snapshots, |_, _| false);
             self.removed.extend(removed.unwrap_or_default());
         }
-        if !self.wal.options.test_switches.omitted_sync.is(SyncPoint::FoundNames) {
-            // DURABILITY: the listed directory entries may exist only in the page cache, but the
-            // successor will record their files as durable.
-            let synced = self.wal.fs.sync_dir(Dir::Root);
-            result = result.and(synced.map_err(|e| Error::io("sync", self.wal.fs.root(), e)));
-        }
         result?;
         for id in self.replaced() {
             // A crash on a full disk may have interrupted the recycling of this replaced segment as
@@ -254,11 +253,6 @@ impl<'a> Committer<'a> {
     /// Frees space on a full disk by deleting replaced segments and index files, which recovery
     /// does not need. Returns whether it deleted anything.
     fn free_space(&mut self) -> bool {
-        // DURABILITY: makes the name of the newest segment durable, because it holds the only other
-        // copy of the batches deleted below. `prepare` may have failed before its own sync.
-        if self.wal.fs.sync_dir(Dir::Root).is_err() {
-            return false;
-        }
         let count = self.removed.len();
         let needed = self.queue_rebuilt_indexes();
         let indexes = self.found.indexes.keys().filter(|id| !needed.contains(id));

@@ -40,7 +40,7 @@ use crate::{
     batch::Format,
     core::{Core, Writer, lock::SlowWriter},
     error::{Error, Result},
-    fs::{Dir, SyncPoint},
+    fs::SyncPoint,
     group::SpaceClass,
     layout::{SegmentId, segment_name},
     maintenance::{
@@ -265,11 +265,6 @@ impl<'a> Rotator<'a> {
 
     /// Switches away from an unwritable segment. It can be sealed only if its file still exists.
     fn leave_failed_segment(&mut self, class: SpaceClass) -> Result<()> {
-        let fs = &self.core.fs;
-        if !self.active().created_by_process {
-            // DURABILITY: the open may have failed to sync the names that the successor relies on.
-            fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", fs.root(), e))?;
-        }
         if self.is_detached() { self.restore() } else { self.switch(self.after_failure(), class) }
     }
 

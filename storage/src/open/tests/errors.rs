@@ -1,7 +1,7 @@
 //! A lack of resources or permissions says nothing about the data, so it never changes the result
 //! of an open, a verification or a repair. It can only make them fail.
 
-use std::{fmt::Debug, ops::ControlFlow, time::Duration};
+use std::{fmt::Debug, ops::ControlFlow};
 
 use hardlog_effort::budget;
 
@@ -158,30 +158,33 @@ fn a_damaged_index_file_still_shows_that_the_newest_segment_is_missing() {
     }
 }
 
-/// The newest segment's name is only in the page cache, and the open cannot sync the directory.
+/// The only durable copy of the entries is in a segment whose name is only in the page cache.
 #[test]
-fn a_read_only_log_renames_no_file_before_the_names_that_it_found_are_durable() {
-    let fail_syncs = |fs: &SimFs, count, code| {
-        for number in (fs.count(Call::SyncDir)..).take(count) {
+fn an_open_that_cannot_sync_the_names_that_it_finds_reports_nothing_as_durable() {
+    let options = || super::options().create_if_missing(true);
+    let fail_syncs = |fs: &SimFs, skipped, count, code| {
+        for number in (fs.count(Call::SyncDir) + skipped..).take(count) {
             fs.inject(Fault::once(When::Kind(Call::SyncDir, number), Effect::Fail(code)));
         }
     };
-    let killed = SimFs::new(1);
-    let mut log = Log::create_on(on(&killed), options()).unwrap();
-    (1..=3).for_each(|index| _ = log.append(&[entry(0, index)]).unwrap());
-    log.sync().unwrap();
-    fail_syncs(&killed, 1, EIO);
-    log.rotate_now().unwrap_err();
-    for (count, code) in [(2, EIO), (99, EIO), (99, ENOSPC)] {
-        let fs = killed.kill_image();
-        fail_syncs(&fs, count, code);
-        let (mut log, report) = Log::open_on(on(&fs), options()).unwrap();
-        assert!(report.read_only.is_some());
-        log.run_worker(Duration::from_secs(5));
-        let _ = log.save_vote(3, 1);
-        for image in fs.crash_images(Model::Strict, 40, &mut Rng::new(1)) {
+    let first = SimFs::new(1);
+    let (mut log, _) = Log::open_on(on(&first), options()).unwrap();
+    (1..=60).for_each(|index| _ = log.append(&[entry(0, index)]).unwrap());
+    let second = first.kill_image();
+    fail_syncs(&second, 1, 99, EIO);
+    Log::open_on(on(&second), options()).unwrap_err();
+    assert_eq!(newest(&second), newest(&first) + 1, "the copy has not been renamed");
+    for (count, code) in [(1, EIO), (99, EIO), (99, ENOSPC)] {
+        let mut fs = second.kill_image();
+        fail_syncs(&fs, 0, count, code);
+        let error = Log::open_on(on(&fs), options()).unwrap_err();
+        assert_eq!(error.is_shortage(), code == ENOSPC, "{error}");
+        fs = fs.kill_image();
+        let (log, _) = Log::open_on(on(&fs), options()).unwrap();
+        log.sync().unwrap();
+        for image in fs.crash_images(Model::Strict, 20, &mut Rng::new(1)) {
             let (log, _) = Log::open_on(Arc::new(image.fs), options()).unwrap();
-            assert_eq!(log.at(3).unwrap(), entry(0, 3), "{count} errors {code}");
+            assert_eq!(log.at(60).unwrap(), entry(0, 60), "{count} errors {code}");
         }
     }
 }
