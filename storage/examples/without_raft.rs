@@ -26,7 +26,8 @@ fn run(dir: &str, init: bool, backup_dir: Option<&str>) -> Result<()> {
         return Err(format!("synced records may be missing; run wal-tool verify {dir}").into());
     }
 
-    // Replay the records that were not trimmed. The range can start at any of them.
+    // Replay the records that were not trimmed. The range can start at any of them, and the
+    // second argument limits their bytes.
     for entry in log.entries(log.first_log_index()..log.next_log_index(), u64::MAX) {
         let entry = entry?;
         println!("replay {}: {:?}", entry.id.index, entry.payload);
