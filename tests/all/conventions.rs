@@ -140,7 +140,7 @@ fn uncommented_syncs(files: &[Source]) -> Vec<String> {
                     before.is_some_and(|b| !b.ends_with(|c: char| c.is_alphanumeric() || c == '_'))
                 })
             });
-            if !sync && !line.contains(".sync_dir(") {
+            if !sync && !line.contains(".sync_dir(") && !line.contains(".sync_names(") {
                 continue;
             }
             let above = &all[number.saturating_sub(1 + COMMENT_LINES)..number];

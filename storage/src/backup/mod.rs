@@ -363,22 +363,15 @@ pub(crate) fn copy_in_order(
     mut put: impl FnMut(&CopiedFile) -> Result<()>,
 ) -> Result<()> {
     first.iter().try_for_each(&mut put)?;
-    sync_newest_name(to)?;
+    // DURABILITY: without the newest segment, the older ones would pass for a shorter log.
+    to.sync_names(Dir::Root)?;
     rest.iter().try_for_each(put)?;
     sync_all_names(to)
 }
 
-fn sync_newest_name(to: &dyn Fs) -> Result<()> {
-    // DURABILITY: without the newest segment, the older ones would pass for a shorter log.
-    to.sync_dir(Dir::Root).map_err(|e| Error::io("sync", to.root(), e))
-}
-
 fn sync_all_names(to: &dyn Fs) -> Result<()> {
-    for dir in [Dir::Root, Dir::Snapshots] {
-        // DURABILITY: a backup that was reported, or that a repair relies on, survives a power cut.
-        to.sync_dir(dir).map_err(|e| Error::io("sync", to.root(), e))?;
-    }
-    Ok(())
+    // DURABILITY: a backup that was reported, or that a repair relies on, survives a power cut.
+    [Dir::Root, Dir::Snapshots].into_iter().try_for_each(|dir| to.sync_names(dir))
 }
 
 #[cfg(test)]

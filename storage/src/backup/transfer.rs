@@ -9,10 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
-    BaseBackup, CopiedFile, completeness::check_scan, copy::FileLocation, sync_all_names,
-    sync_newest_name,
-};
+use super::{BaseBackup, CopiedFile, completeness::check_scan, copy::FileLocation, sync_all_names};
 use crate::{
     directory::Inventory,
     error::{Error, Evidence, Result},
@@ -51,7 +48,8 @@ impl BackupAttempt<'_> {
         if let Some(newest) = newest {
             self.segment(newest, source)?;
         }
-        sync_newest_name(self.to)?;
+        // DURABILITY: without the newest segment, the older ones would pass for a shorter log.
+        self.to.sync_names(Dir::Root)?;
         self.durable_newest = newest.map(|newest| newest.id);
         if is_live && !source.segments.is_empty() {
             self.live_snapshots(source)?;

@@ -181,16 +181,14 @@ impl Fs for DiskFs {
             let mode = format!("{:o}", root.st_mode & 0o7777);
             tracing::warn!(path = %path.display(), mode, "other users can access the log");
         }
-        if self.dirs().make_subdirs()? {
-            // DURABILITY: a file is durable only if the entry of its subdirectory is.
-            self.sync_dir(Dir::Root)?;
-        }
         // DURABILITY: sync the entries of the root and of each new ancestor, bottom up. Sync that
         // of an existing root too, because its creator may have crashed before this point.
         for path in missing.iter().chain(missing.is_empty().then_some(&path)) {
             self.dirs().sync_parent(path, !missing.is_empty())?;
         }
-        Ok(())
+        // DURABILITY: a file is durable only if the entry of its subdirectory is. This comes last,
+        // because an open continues if the disk is too full for it.
+        if self.dirs().make_subdirs()? { self.sync_dir(Dir::Root) } else { Ok(()) }
     }
 
     fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {

@@ -40,7 +40,7 @@ pub(crate) fn quarantine_segments(fs: &dyn Fs, segments: &BTreeSet<SegmentId>) -
         quarantine_file(fs, Dir::Root, &segment_name(id))?;
     }
     // DURABILITY: the new names, before State records the corruption and releases the originals.
-    fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", fs.dir_path(Dir::Quarantine), e))
+    fs.sync_names(Dir::Quarantine)
 }
 
 /// Hard-links a file into `quarantine/`, or copies it if linking fails. Returns its name there,

@@ -68,7 +68,11 @@ pub(super) fn commit(
     if !options.test_switches.omitted_sync.is(SyncPoint::FoundNames) {
         // DURABILITY: the listed names may exist only in the page cache. Even a log that stays
         // read-only counts their files as durable, and deletes the files that they replace.
-        fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", fs.root(), e))?;
+        fs.sync_names(Dir::Root)?;
+    }
+    if !inventory.snapshots.is_empty() || !inventory.group_snapshots.is_empty() {
+        // DURABILITY: the application may mark a snapshot that a killed process has just renamed.
+        fs.sync_names(Dir::Snapshots)?;
     }
     if found.plan.seals_all {
         let newest = &found.newest.segment;
@@ -198,12 +202,8 @@ impl<'a> Committer<'a> {
     fn start_active_segment(&mut self, replaces_tail: bool) -> Result<()> {
         let wal = self.wal;
         let rotate = || wal.rotator().commit_open(replaces_tail);
-        let prepared = match self.prepare() {
-            // The caller can repeat the open, and nothing has been committed.
-            Err(e @ Error::Io { .. }) if e.is_shortage() => return Err(e),
-            prepared => prepared,
-        };
-        let result = match prepared.and_then(|()| rotate()) {
+        self.prepare()?;
+        let result = match rotate() {
             Err(Error::Full { .. }) if self.free_space() => rotate(),
             result => result,
         };
@@ -217,11 +217,12 @@ impl<'a> Committer<'a> {
 
     fn prepare(&mut self) -> Result<()> {
         let io = |e| Error::io("make directories in", self.wal.fs.root(), e);
-        // On a full disk, the files in `tmp/` must still be adopted or deleted.
-        let result = match self.wal.fs.make_dirs().map_err(io) {
-            full @ Err(Error::Full { .. }) => full,
-            other => Ok(other?),
-        };
+        match self.wal.fs.make_dirs().map_err(io) {
+            // On a full disk, the files in `tmp/` must still be adopted or deleted.
+            Err(Error::Full { .. }) => {}
+            // No later step would repeat the sync of the directory's own name.
+            made => made?,
+        }
         let keep = |name: &str, len| {
             // Another process may still have a trimmed segment open, so its file is emptied too.
             let is_emptied = is_pool_file(name)
@@ -238,7 +239,6 @@ impl<'a> Committer<'a> {
             let removed = remove_temporary(&*self.wal.fs, Dir::Snapshots, |_, _| false);
             self.removed.extend(removed.unwrap_or_default());
         }
-        result?;
         for id in self.replaced() {
             // A crash on a full disk may have interrupted the recycling of this replaced segment as
             // a standby file, so try again.

@@ -77,14 +77,12 @@ fn make_dirs(wal: &Wal) -> Result<()> {
 
 fn move_to_quarantine(wal: &Wal, name: SnapshotName) -> Result<()> {
     let fs = &*wal.fs;
-    // DURABILITY: explained at the two calls below.
-    let sync = |dir| fs.sync_dir(dir).map_err(|e| Error::io("sync", fs.dir_path(dir), e));
     quarantine_file(fs, Dir::Snapshots, &name.file_name())?;
     // DURABILITY: the quarantined name, before the original is removed.
-    sync(Dir::Quarantine)?;
+    fs.sync_names(Dir::Quarantine)?;
     wal.snapshots.remove(name)?;
     // DURABILITY: the file must not reappear after the log has grown past its index.
-    sync(Dir::Snapshots)
+    fs.sync_names(Dir::Snapshots)
 }
 
 fn past_the_end(wal: &Wal, found: &Inventory) -> Vec<SnapshotName> {

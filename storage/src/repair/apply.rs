@@ -161,6 +161,8 @@ pub(crate) fn execute(
     }
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
     let Some(write) = &work.write else { return Ok(lock) };
+    // DURABILITY: the new segment may mark a snapshot whose name is only in the page cache.
+    fs.sync_names(Dir::Snapshots)?;
     quarantine(&**fs, plan)?;
     let waiting = write.copied.iter().map(|number| &work.local.logs[number]);
     let unmarked = waiting.filter(|log| !log.is_marked_corrupt());
@@ -227,7 +229,7 @@ fn quarantine(fs: &dyn Fs, plan: &Plan) -> Result<()> {
         return Ok(());
     }
     // DURABILITY: the quarantined names must be durable before the originals are removed.
-    fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", fs.dir_path(Dir::Quarantine), e))
+    fs.sync_names(Dir::Quarantine)
 }
 
 /// Writes the planned logs into the directory `to`, which is `from` for a repair in place.
@@ -417,5 +419,5 @@ fn remove(fs: &dyn Fs, plan: &Plan) -> Result<()> {
     }
     // DURABILITY: a deleted corrupt snapshot must not reappear. The root needs no sync: the open
     // that follows syncs it first, and a segment that reappeared would be obsolete.
-    fs.sync_dir(Dir::Snapshots).map_err(|e| Error::io("sync", fs.dir_path(Dir::Snapshots), e))
+    fs.sync_names(Dir::Snapshots)
 }

@@ -85,7 +85,7 @@ impl RepairRequest<'_> {
         }
         for dir in [Dir::Quarantine, Dir::Snapshots] {
             // DURABILITY: snapshots must be durable before the segments that need them are visible.
-            to.sync_dir(dir).map_err(|e| Error::io("sync", to.dir_path(dir), e))?;
+            to.sync_names(dir)?;
         }
         if directory::list_files(from)?.is_backup_copy {
             mark_as_copy(&**to)?;

@@ -9,7 +9,7 @@
 //! deleted. They may include a file that is gone.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     path::PathBuf,
     sync::{
@@ -55,6 +55,8 @@ pub(super) struct SnapshotFiles {
     pub(super) owner: OnceLock<Weak<dyn Owner>>,
     pub(super) reserve: Arc<Mutex<Reserve>>,
     cached: Mutex<Option<Listing>>,
+    /// The names that this process may have given to a file without syncing the directory since.
+    pub(super) unsynced: Mutex<BTreeSet<SnapshotName>>,
     /// The number to use in the name of the next unfinished file.
     next_part: AtomicU64,
 }
@@ -69,6 +71,7 @@ impl SnapshotFiles {
             owner: OnceLock::new(),
             reserve: Default::default(),
             cached: Default::default(),
+            unsynced: Default::default(),
             next_part: Default::default(),
         }
     }
@@ -158,6 +161,7 @@ impl SnapshotFiles {
         debug_assert_eq!(SnapshotName::parse(&name), Some(to), "a listing would miss {name}");
         debug_assert_eq!(SnapshotName::parse(unfinished), None, "{unfinished} is already final");
         let rename = || self.fs.rename((Dir::Snapshots, unfinished), (Dir::Snapshots, &name));
+        lock_unpoisoned(&self.unsynced).insert(to);
         // After an error the file may have either name, so the next call lists the directory.
         claim.run(PAGE, rename, || None).inspect_err(|_| self.invalidate())?;
         self.scrubs.forget(to);

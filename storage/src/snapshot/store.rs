@@ -21,7 +21,7 @@ use crate::{
     envelope::{Codec, Settings},
     error::{Error, Evidence, Reason, Result},
     fs::{
-        Fs, lock_unpoisoned,
+        Dir, Fs, SyncPoint, lock_unpoisoned,
         reread::{FAILURES_MAX, RETRY_PAUSE},
     },
     group::retention::ObsoleteSnapshots,
@@ -253,6 +253,22 @@ impl SnapshotStore {
             }
             usable => Ok(Some(Base::Snapshot(usable?.id))),
         }
+    }
+
+    /// Makes the name of a file durable, if the `commit` that renamed it has failed or is running.
+    pub(crate) fn complete_commit(&self, id: EntryId) -> Result<()> {
+        let is_unsynced = lock_unpoisoned(&self.files.unsynced).contains(&self.name(id));
+        if is_unsynced { self.sync_name(self.name(id)) } else { Ok(()) }
+    }
+
+    pub(super) fn sync_name(&self, name: SnapshotName) -> Result<()> {
+        if !self.omitted_sync.is(SyncPoint::SnapshotName) {
+            // DURABILITY: the name must be durable before a batch marks the snapshot.
+            let synced = self.files.permit.run(|| self.files.fs.sync_dir(Dir::Snapshots));
+            synced.map_err(|e| Error::io("sync directory of", self.path(name), e))?;
+        }
+        lock_unpoisoned(&self.files.unsynced).remove(&name);
+        Ok(())
     }
 
     /// Like [`Self::verify`], but a sector that stays unreadable counts as corruption.

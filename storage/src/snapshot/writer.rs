@@ -40,7 +40,7 @@ use crate::{
     entry::{EntryId, INDEX_MAX},
     envelope::{self, Codec, Mode, SnapshotPart},
     error::{Error, InvalidBatch, Result},
-    fs::{Dir, File, SyncPoint, is_full, paced::write_in_steps_with, write_full},
+    fs::{File, SyncPoint, is_full, paced::write_in_steps_with, write_full},
 };
 
 /// Writes the payload of a snapshot; see [`SnapshotStore::begin`].
@@ -246,10 +246,7 @@ impl SnapshotWriter {
         renamed.map_err(|e| Error::io("rename", &path, e))?;
         self.renamed = true;
         // DURABILITY: the rename must be durable before the caller writes the mark to the log.
-        if !self.store.omitted_sync.is(SyncPoint::SnapshotName) {
-            let synced = files.permit.run(|| files.fs.sync_dir(Dir::Snapshots));
-            synced.map_err(|e| Error::io("sync directory of", &path, e))?;
-        }
+        self.store.sync_name(name)?;
         Ok(SnapshotMark { id: self.id(), size: self.offset, crc: trailer.file_crc })
     }
 

@@ -454,7 +454,7 @@ fn a_hold_after_a_read_only_open_does_not_use_up_the_last_standby_file() {
     let (mut fs, options) = (store.fs.kill_image(), store.options.clone());
     let capacity = Some(store.fs.used() + store.fs.free_space().unwrap());
     fs.set_capacity(capacity);
-    fail_next(&fs, Call::MakeDirs);
+    fail_next(&fs, Call::Sync);
     let (groups, report) = Groups::open_on(Arc::new(fs.clone()), options.clone()).unwrap();
     assert!(report.read_only.is_some());
     let (_hold, mut log) = (groups.hold(), groups.default_log().unwrap());

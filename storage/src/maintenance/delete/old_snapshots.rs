@@ -68,7 +68,8 @@ impl Deleter {
     }
 
     /// Checks the marks among `ops` that are older than the group's current one, because the log
-    /// may have deleted their files. Hold the result until the batch is written.
+    /// may have deleted their files. Hold the result until the batch is written. Also makes the name
+    /// of each marked file durable, because the caller may have found one that a failed commit left.
     ///
     /// # Errors
     /// Those of [`SnapshotStore::open`](crate::SnapshotStore::open); `WouldBlock` with
@@ -83,7 +84,11 @@ impl Deleter {
         let is_late = |(log, mark): &(&PublishedLog, SnapshotMark)| {
             log.newest().state.mark.is_some_and(|current| order(mark) < order(&current))
         };
-        let late: Vec<_> = marks.filter(is_late).collect();
+        let mut late: Vec<_> = marks.collect();
+        for (log, mark) in &late {
+            self.core.snapshots.of_group(log.number).complete_commit(mark.id)?;
+        }
+        late.retain(is_late);
         if late.is_empty() {
             return Ok(None);
         }

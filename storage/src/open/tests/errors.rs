@@ -7,7 +7,7 @@ use hardlog_effort::budget;
 
 use super::*;
 use crate::{
-    OnDamage, Result,
+    Batch, OnDamage, Result,
     fs::sim::{EIO, EMFILE, ENOSPC, Effect, Fault, Model, Rng, When},
     inspect::{self, LiveEntries, VerifyOptions},
     layout::index_name,
@@ -185,6 +185,31 @@ fn an_open_that_cannot_sync_the_names_that_it_finds_reports_nothing_as_durable()
         for image in fs.crash_images(Model::Strict, 20, &mut Rng::new(1)) {
             let (log, _) = Log::open_on(Arc::new(image.fs), options()).unwrap();
             assert_eq!(log.at(60).unwrap(), entry(0, 60), "{count} errors {code}");
+        }
+    }
+}
+
+/// An adapter marks the file that it finds, after a restart or when it repeats a failed call.
+#[test]
+fn the_name_of_a_snapshot_that_a_failed_commit_has_left_is_durable_before_its_mark() {
+    for is_killed in [false, true] {
+        let mut fs = SimFs::new(1);
+        let mut log = Log::create_on(on(&fs), options()).unwrap();
+        let id = EntryId::new(100, 3);
+        let writer = log.snapshots().begin(id, b"").unwrap();
+        let next_sync = When::Kind(Call::SyncDir, fs.count(Call::SyncDir));
+        fs.inject(Fault::once(next_sync, Effect::Fail(ENOSPC)));
+        writer.commit().unwrap_err();
+        if is_killed {
+            fs = fs.kill_image();
+            log = Log::open_on(on(&fs), options()).unwrap().0;
+        }
+        let mark = log.snapshots().open(id).unwrap().mark();
+        log.write(Batch::new().mark_snapshot(mark).reset(101, Some(id))).unwrap();
+        log.sync().unwrap();
+        for image in fs.crash_images(Model::Strict, 20, &mut Rng::new(1)) {
+            let (log, _) = Log::open_on(Arc::new(image.fs), options()).unwrap();
+            assert_eq!(log.snapshots().verify(id).unwrap().id, id, "killed: {is_killed}");
         }
     }
 }
