@@ -129,7 +129,9 @@ fn import_groups(
         let Opening::Log(header) = lines.opening()? else {
             return Err(lines.invalid(NOT_AN_EXPORT));
         };
-        let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key))?;
+        // DURABILITY: no sync. Closing the directory makes all groups durable.
+        let add = |key| groups.add_unsynced([key]).and_then(|()| groups.get(key));
+        let mut log = key.map_or_else(|| groups.default_log(), add)?;
         entries += import_log(lines, &header, &mut log)?;
         losses.extend(missing_loss(lines, &header, &log)?.map(|loss| (key, loss)));
     }
@@ -217,7 +219,7 @@ fn import_log(lines: &mut Lines<'_>, header: &LogHeader, log: &mut Log) -> Resul
     Ok(entries)
 }
 
-/// Writes the metadata, snapshot mark and hard state in one final batch, and syncs the log.
+/// Writes the metadata, snapshot mark and hard state in one final batch.
 fn finish(log: &mut Log, header: &LogHeader, mark: Option<SnapshotMark>) -> Result<(), Failure> {
     let mut batch = Batch::new();
     for slot in &header.meta {
@@ -233,8 +235,8 @@ fn finish(log: &mut Log, header: &LogHeader, mark: Option<SnapshotMark>) -> Resu
         batch.save_hard_state(hard_state);
     }
     if !batch.is_empty() {
+        // DURABILITY: no sync, because the import closes the log before it moves into place.
         log.write(&batch)?;
     }
-    log.sync()?;
     Ok(())
 }
