@@ -25,6 +25,14 @@ use crate::{
     },
 };
 
+impl dyn Fs + '_ {
+    /// Like [`Fs::sync_dir`], with an error that names the directory.
+    pub(crate) fn sync_names(&self, dir: Dir) -> Result<()> {
+        // DURABILITY: each caller says what depends on the names.
+        self.sync_dir(dir).map_err(|e| Error::io("sync", self.dir_path(dir), e))
+    }
+}
+
 /// The contents of a log directory. Lengths are in bytes.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]

@@ -375,12 +375,6 @@ impl dyn Fs + '_ {
         self.root().join(dir.name())
     }
 
-    /// Like [`Fs::sync_dir`], with an error that names the directory.
-    pub(crate) fn sync_names(&self, dir: Dir) -> crate::Result<()> {
-        // DURABILITY: each caller says what depends on the names.
-        self.sync_dir(dir).map_err(|e| crate::Error::io("sync", self.dir_path(dir), e))
-    }
-
     /// Returns the path of the file `name` in `dir`, for messages.
     pub(crate) fn file_path(&self, dir: Dir, name: &str) -> PathBuf {
         self.dir_path(dir).join(name)

@@ -236,7 +236,7 @@ impl Log {
     /// thread starts the writeback of a batch for many groups. It also waits
     /// for attempts to allocate space, and a trim for reads of index files, if the disk is full, or if the groups' metadata has outgrown
     /// the space that is reserved for a full disk. A mark that is older than the current one opens its
-    /// snapshot's file.
+    /// snapshot's file, and that of a snapshot whose commit is unfinished syncs its directory.
     ///
     /// # Errors
     /// As [`Log::write`]. After `WouldBlock`, nothing was written; another thread is making room or
