@@ -11,7 +11,6 @@ pub use crate::{
 };
 pub use crate::{
     clients::{is_companion, openraft::OpenraftSlots},
-    cpu::prefetch::{PREFETCH_DISTANCE, prefetch_shared},
     error::shell::{invoked_as, is_printable, printable, shell_quote, shell_word},
     fs::{
         holder::format_lock_holder, lock_unpoisoned, staging::StagingRole, sync_point::SyncPoint,
@@ -30,6 +29,7 @@ pub use crate::{
         single_file::SingleSegmentFs,
         stats::{Count, Stats, stats},
     },
+    log::groups::record::{Group, GroupLock, GroupState, PartList, Space},
     rng::Rng,
     segment::verdict::{Row, Verdict},
     snapshot::continuity::{Base, LogStart, leaves_gap},

@@ -19,6 +19,8 @@
 
 mod replay;
 
+use std::borrow::Cow;
+
 use hardlog::types::{META_LEN_MAX, META_SLOTS_MAX};
 
 pub use self::replay::{Map, Put, Replay, Totals};
@@ -39,13 +41,13 @@ const LATEST: u8 = 8;
 const EXACT: u8 = 12;
 
 /// Joins the slots of a head. `slot` returns a slot by its key.
-pub fn join_head<V: AsRef<[u8]>>(slot: impl Fn(u64) -> Option<V>) -> Vec<u8> {
-    let mut head = Vec::new();
-    for part in (HEAD_SLOT..).map_while(slot) {
-        head.extend_from_slice(part.as_ref());
-        if part.as_ref().len() < META_LEN_MAX {
-            break;
-        }
+#[inline]
+pub fn join_head<'a>(slot: impl Fn(u64) -> Option<Cow<'a, [u8]>>) -> Cow<'a, [u8]> {
+    let mut head = slot(HEAD_SLOT).unwrap_or_default();
+    for count in 1.. {
+        let is_full = head.len() == count * META_LEN_MAX;
+        let Some(part) = is_full.then(|| slot(HEAD_SLOT + count as u64)).flatten() else { break };
+        head.to_mut().extend_from_slice(&part);
     }
     head
 }
@@ -205,6 +207,7 @@ pub struct Record<'a> {
 impl<'a> Record<'a> {
     /// The number of bytes that [`Self::encode`] appends.
     #[must_use]
+    #[inline]
     pub fn encoded_len(&self) -> usize {
         let value = self.value.map_or(1, |it| varint_len(it.len() as u64 + 1) + it.len());
         varint_len(self.key.len() as u64) + self.key.len() + value
@@ -216,16 +219,6 @@ impl<'a> Record<'a> {
         out.extend_from_slice(self.key);
         put_varint(out, self.value.map_or(0, |value| value.len() as u64 + 1));
         out.extend_from_slice(self.value.unwrap_or_default());
-    }
-
-    /// Returns the place in `head` of the value that this put replaces, if it has the same length.
-    #[inline]
-    #[must_use]
-    pub fn replaced_in(&self, head: &[u8]) -> Option<std::ops::Range<usize>> {
-        let (_, mut records) = Header::split(head)?;
-        let old = records.find(|record| record.key == self.key)?.value?;
-        let end = head.len() - records.0.len();
-        (old.len() == self.value?.len()).then(|| end - old.len()..end)
     }
 
     /// Splits the payload of a companion's entry into its record, the bytes of that, and its trailer.
@@ -345,11 +338,12 @@ mod tests {
     #[test]
     fn puts_compare_like_their_keys() {
         let ends = [&b""[..], b"\0", b"\0\0", b"\x01", b"\xff"];
-        let keys = [0, 7, 15, 16, 200].map(|len| ends.map(|end| [&vec![1; len][..], end].concat()));
+        let keys = [0, 7, 13, 14, 15, 16, 200]
+            .map(|len| ends.map(|end| [&vec![1; len][..], end].concat()));
         let put = |key: &[u8]| {
             let mut encoded = Vec::new();
             Record { key, value: Some(b"\xff") }.encode(&mut encoded);
-            Put::new(&encoded, key.len(), 1)
+            Put::new(&encoded, 1)
         };
         for a in keys.as_flattened() {
             for b in keys.as_flattened() {
@@ -379,28 +373,6 @@ mod tests {
         assert_eq!(replay(&[&records[0], b""]), (false, None, true));
         assert_eq!(replay(&[&records[0], &with_trailer]), (false, Some((2, true)), false));
         assert_eq!(replay(&[&with_trailer]), (false, None, true));
-    }
-
-    #[test]
-    fn only_a_put_of_the_same_key_and_length_is_overwritten() {
-        let values = [None, Some(&b""[..]), Some(b"1"), Some(b"2"), Some(b"33")];
-        let head_with = |value| {
-            let mut head = Vec::new();
-            Header { id: Some(7), companion: None }.encode(&mut head);
-            for (key, value) in [(b"a", Some(&b"8"[..])), (b"b", value), (b"d", Some(b"9"))] {
-                Record { key, value }.encode(&mut head);
-            }
-            head
-        };
-        for (old, new) in values.into_iter().flat_map(|old| values.map(|new| (old, new))) {
-            let mut head = head_with(old);
-            assert_eq!(Record { key: b"c", value: new }.replaced_in(&head), None);
-            let fits = old.is_some() && old.map(<[u8]>::len) == new.map(<[u8]>::len);
-            let range = Record { key: b"b", value: new }.replaced_in(&head);
-            assert_eq!(range.is_some(), fits);
-            range.zip(new).into_iter().for_each(|(range, new)| head[range].copy_from_slice(new));
-            assert_eq!(head, head_with(if fits { new } else { old }));
-        }
     }
 
     #[test]

@@ -60,13 +60,10 @@ pub(crate) enum Change {
         first: u64,
         ends: Range<usize>,
     },
-    /// This and the next variant have ranges of `LogBatch::values`.
-    Put {
+    /// A put or a deletion, with ranges of `LogBatch::values`.
+    Key {
         key: Range<usize>,
-        value: Range<usize>,
-    },
-    Delete {
-        key: Range<usize>,
+        value: Option<Range<usize>>,
     },
     Command(Command),
 }
@@ -156,8 +153,8 @@ impl LogBatch {
         }
         self.values.reserve(key.len() + value.len());
         let key = self.copy(&key);
-        let value = self.copy(&value);
-        self.push(region_id, Change::Put { key, value });
+        let value = Some(self.copy(&value));
+        self.push(region_id, Change::Key { key, value });
         Ok(())
     }
 
@@ -185,7 +182,7 @@ impl LogBatch {
     /// Removes a key of a region.
     pub fn delete(&mut self, region_id: u64, key: Vec<u8>) {
         let key = self.copy(&key);
-        self.push(region_id, Change::Delete { key });
+        self.push(region_id, Change::Key { key, value: None });
     }
 
     /// Moves the changes of `rhs` to the end of this batch.
@@ -201,11 +198,9 @@ impl LogBatch {
         for item in &mut rhs.items {
             match &mut item.change {
                 Change::Entries { ends, .. } => shift(ends, self.ends.len()),
-                Change::Put { key, value } => {
-                    shift(key, self.values.len());
-                    shift(value, self.values.len());
+                Change::Key { key, value } => {
+                    value.iter_mut().chain([key]).for_each(|it| shift(it, self.values.len()));
                 }
-                Change::Delete { key } => shift(key, self.values.len()),
                 Change::Command(_) => {}
             }
         }

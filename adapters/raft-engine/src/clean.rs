@@ -7,11 +7,11 @@
 //! A region cannot return to the values that a step has trimmed, so nothing is cleaned until `garbage`
 //! has found too much of them, a purge has found the directory too large, or the disk is full.
 
-use std::sync::Arc;
+use std::{mem, sync::atomic::Ordering::Relaxed};
 
 use hardlog_adapter_core::key_values::Put;
 
-use crate::{Error, Result, region::Region, store::Store, write};
+use crate::{Error, Result, companion::Companion, region::Region, store::Store, write};
 
 /// The companions that one write cleans on a full disk. This bounds its latency.
 const COMPANIONS_PER_WRITE_MAX: usize = 16;
@@ -29,7 +29,7 @@ const STEP_COST_MIN: u64 = 1024;
 pub(crate) fn replace_damaged(store: &Store) -> Option<Error> {
     let mut failure = None;
     for region in store.companion_owners() {
-        let damaged = || region.lock().companion.as_ref().and_then(|it| it.last_damaged());
+        let damaged = || region.with_companion(Companion::last_damaged).flatten();
         if damaged().is_none() {
             continue;
         }
@@ -38,7 +38,7 @@ pub(crate) fn replace_damaged(store: &Store) -> Option<Error> {
                 clean(store, &region, Some(last), &mut { u64::MAX })?;
             }
             // DURABILITY: until this sync, a power cut would leave only the damaged copy of a value.
-            store.syncer.sync().map_err(Error::from_log)
+            store.syncs.syncer.sync().map_err(Error::from_log)
         };
         let replaced = replace();
         let region = region.id;
@@ -58,7 +58,7 @@ pub(crate) fn replace_damaged(store: &Store) -> Option<Error> {
 /// Does the cleaning that falls to a write of `len` bytes. If that has found the disk full, it frees
 /// the companions with the most garbage, which the log counts as live until then.
 pub(crate) fn after_write(store: &Store, len: u64) {
-    if store.take_needs_space() {
+    if store.needs_space.load(Relaxed) && store.needs_space.swap(false, Relaxed) {
         for id in store.garbage.due(COMPANIONS_PER_WRITE_MAX) {
             free(store, id, &mut { u64::MAX });
         }
@@ -79,7 +79,7 @@ pub(crate) fn continue_round(store: &Store, mut credit: u64) {
 fn free(store: &Store, id: u64, credit: &mut u64) -> bool {
     let Some(region) = store.find(id) else { return true };
     clean(store, &region, None, credit).unwrap_or_else(|error| {
-        let rank = region.lock().companion.as_ref().map(|companion| companion.rank);
+        let rank = region.with_companion(|companion| companion.rank);
         store.garbage.record_failure(id, rank.unwrap_or_default());
         *credit = credit.saturating_sub(FAILURE_COST);
         tracing::debug!(%error, region = id, "failed to free the space of obsolete key-values");
@@ -89,31 +89,27 @@ fn free(store: &Store, id: u64, credit: &mut u64) -> bool {
 
 /// Continues the pass over a region's companion, or starts one if that has enough garbage or a
 /// `damaged` entry. Returns false if the `credit` has ended first. Other writes may run between steps.
-fn clean(
-    store: &Store,
-    region: &Arc<Region>,
-    damaged: Option<u64>,
-    credit: &mut u64,
-) -> Result<bool> {
+fn clean(store: &Store, region: &Region, damaged: Option<u64>, credit: &mut u64) -> Result<bool> {
     let mut level = 0;
     let mut has_started = false;
     let mut refusal = None;
     loop {
-        let mut state = region.lock();
-        let view = region.view();
-        let Some((companion, map)) = state.companion.as_mut().zip(view.map.as_ref()) else {
-            return Ok(true);
+        let Some(_lock) = region.group.lock() else { return Ok(true) };
+        let has_started = mem::replace(&mut has_started, true);
+        let new_pass = |it: &Companion| {
+            let is_due = damaged.is_some() || it.rank.is_worth_cleaning();
+            (is_due && !has_started && it.pass.is_none()).then(|| it.new_pass(damaged))
         };
-        let starts = !has_started && (damaged.is_some() || companion.rank.is_worth_cleaning());
-        let is_done = !starts && !companion.is_in_pass();
-        if is_done || *credit == 0 {
-            return Ok(is_done);
+        if let Some(pass) = region.with_companion(new_pass).flatten() {
+            region.companion_mut().as_mut().expect("its region is locked").pass = Some(pass);
         }
-        has_started = true;
-        let step = companion.next_step(map, STEP_LENS[level], damaged);
-        drop(view);
+        let step = region.with_companion(|companion| companion.next_step(STEP_LENS[level]));
+        let Some(step) = step.flatten() else { return Ok(true) };
+        if *credit == 0 {
+            return Ok(false);
+        }
         // DURABILITY: no sync. The log syncs a trim before it deletes a segment.
-        match write::clean_step(store, region, state, &step) {
+        match write::clean_step(store, region, &step) {
             Ok(()) if STEP_LENS[level] == 0 => return refusal.map_or(Ok(true), Err),
             Ok(()) => level = level.saturating_sub(1),
             Err(error) if error.is_too_large() && STEP_LENS[level] > 0 => {

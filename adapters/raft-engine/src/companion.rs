@@ -4,26 +4,29 @@
 //! When space is needed, `clean` starts a *pass*, which appends the visible puts again, oldest first,
 //! and trims behind them. A deletion at the front has nothing left to hide, and is dropped.
 //!
-//! INVARIANT: planning changes nothing, so a failed write needs no undo.
+//! INVARIANT: nothing changes here before the log has a batch, so a failed write needs no undo.
 
 use std::{collections::HashMap, sync::Arc};
 
-use hardlog::{Batch, Class, Entry, Groups, Log};
+use hardlog::{Batch, Class, Entry, Groups, LogReader, internal::Group};
 use hardlog_adapter_core::key_values::{
     CompanionLink, Contents, Map, OWNER_SLOT, Put, Record, Records, Replay, Totals, Trailer,
 };
-use smallvec::SmallVec;
 
-use crate::{Error, Result, garbage::Rank};
+use crate::{
+    Error, Result,
+    garbage::{GarbageIndex, Rank},
+};
 
-/// What a writer knows about a companion's log.
 pub(crate) struct Companion {
-    pub(crate) key: u64,
-    pub(crate) log: Log,
+    pub(crate) group: Group,
+    /// The visible puts after the group's batch `seq`.
+    pub(crate) map: Arc<Map>,
+    pub(crate) seq: u64,
     pub(crate) state: State,
     /// The last entry that the open could not read.
-    last_skipped: Option<u64>,
-    pass: Option<Box<Pass>>,
+    pub(crate) last_skipped: Option<u64>,
+    pub(crate) pass: Option<Box<Pass>>,
     /// What the store's `GarbageIndex` has recorded.
     pub(crate) rank: Rank,
 }
@@ -32,14 +35,14 @@ pub(crate) struct Companion {
 pub(crate) struct State {
     first: u64,
     end: u64,
-    pub(crate) totals: Totals,
+    totals: Totals,
     replacements: u64,
     /// What the region's head says, unless it has no link.
     pub(crate) contents: Option<Contents>,
 }
 
 /// The cleaning of the entries before `end`.
-struct Pass {
+pub(crate) struct Pass {
     /// Their visible puts at its start, oldest first.
     puts: Vec<Put>,
     end: u64,
@@ -54,39 +57,38 @@ pub(crate) struct CleaningStep {
     freed_len: u64,
 }
 
-/// What a batch does to a region that has a companion.
-#[derive(Default)]
-pub(crate) struct Changes<'a> {
-    /// The visible puts, unless the batch drops all of them.
-    pub(crate) map: Option<&'a Map>,
-    /// The records whose keys are new in the head, and those to append. All their keys differ.
-    pub(crate) added_to_head: &'a [Record<'a>],
-    pub(crate) appended: &'a [Record<'a>],
-    pub(crate) step: Option<&'a CleaningStep>,
+/// What a batch does to a region, beside its records.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Context<'a> {
+    /// Whether it drops all earlier keys, or finds that the companion has none left.
+    pub(crate) drops_all: bool,
     /// Whether it replaces entries of the region, or cleans that.
     pub(crate) replaces: bool,
     /// Whether the region has entries afterwards.
     pub(crate) has_entries: bool,
+    pub(crate) step: Option<&'a CleaningStep>,
 }
 
-/// The effect of a planned write on a companion.
-pub(crate) struct CompanionPlan {
-    pub(crate) ops: Batch,
-    state: State,
-    drops_all: bool,
-    /// The puts to add to the map, or with `false` to remove from it.
-    updates: SmallVec<(Put, bool), 1>,
+/// One change of a companion in memory.
+pub(crate) enum Update {
+    Clear,
+    Insert(Put),
+    Remove(Put),
+    /// The last one of a batch.
+    Finish(State),
 }
 
 impl Companion {
     /// Describes a group without entries.
-    pub(crate) fn empty(key: u64, log: Log) -> Self {
-        let first = log.first_log_index();
+    pub(crate) fn empty(group: Group) -> Self {
+        let first = group.first_log_index();
         let state = State { first, end: first, ..State::default() };
-        Self { key, log, state, last_skipped: None, pass: None, rank: Rank::default() }
+        let (map, rank) = Default::default();
+        Self { group, map, seq: 0, state, last_skipped: None, pass: None, rank }
     }
 
-    /// Reads the entries that `replay` lacks. `head` has the records of the region's head.
+    /// Reads the entries that `replay` lacks. `head` has the records of the region's head. The caller
+    /// moves the map.
     ///
     /// # Errors
     /// `Io`.
@@ -96,118 +98,114 @@ impl Companion {
         head: Records<'_>,
     ) -> Result<(Self, Replay)> {
         let CompanionLink { key, replacements, contents } = replay.link;
-        let log = groups.get(key).map_err(Error::from_log)?;
-        if read_rest(&log, &mut replay)?.is_some() {
+        let group = groups.group(key).expect("the open has found it intact");
+        if read_rest(&group, &mut replay)?.is_some() {
             groups.retry_failed_reads(key).map_err(Error::from_log)?;
             replay = Replay::new(replay.link, head, replay.indexes.start);
-            if let Some(error) = read_rest(&log, &mut replay)?.filter(|_| !replay.is_current()) {
+            if let Some(error) = read_rest(&group, &mut replay)?.filter(|_| !replay.is_current()) {
                 return Err(Error::from_log(error));
             }
         }
         let (first, end, totals) = (replay.indexes.start, replay.indexes.end, replay.totals);
         let state = State { first, end, totals, replacements, contents: Some(contents) };
-        Ok((Self { state, last_skipped: replay.last_skipped(), ..Self::empty(key, log) }, replay))
+        Ok((Self { state, last_skipped: replay.last_skipped(), ..Self::empty(group) }, replay))
     }
 
     pub(crate) const fn is_unused(&self) -> bool {
         self.state.contents.is_none()
     }
 
-    pub(crate) const fn is_in_pass(&self) -> bool {
-        self.pass.is_some()
-    }
-
     /// The last entry that is damaged, or was so at the open.
     pub(crate) fn last_damaged(&self) -> Option<u64> {
-        let faulty = self.log.faulty_entries().pop().map(|faulty| faulty.id.index);
+        let faulty = self.group.faulty_entries().pop().map(|faulty| faulty.id.index);
         faulty.max(self.last_skipped).filter(|&index| self.state.first <= index)
     }
 
     /// The link that describes the present entries by their range.
-    pub(crate) const fn exact_link(&self) -> CompanionLink {
-        let replacements = self.state.replacements;
-        CompanionLink { key: self.key, replacements, contents: self.state.exact() }
+    pub(crate) fn exact_link(&self) -> Option<CompanionLink> {
+        self.link(State { contents: Some(self.state.exact()), ..self.state })
     }
 
-    /// The link after a plan, unless the region no longer uses the companion.
-    pub(crate) fn planned_link(&self, plan: &CompanionPlan) -> Option<CompanionLink> {
-        let State { replacements, contents, .. } = plan.state;
-        Some(CompanionLink { key: self.key, replacements, contents: contents? })
+    fn link(&self, State { replacements, contents, .. }: State) -> Option<CompanionLink> {
+        Some(CompanionLink { key: self.group.key(), replacements, contents: contents? })
     }
 
-    /// Returns a step that appends about `len` bytes. If it starts a pass, that also covers the
-    /// entry `damaged`.
-    pub(crate) fn next_step(&mut self, map: &Map, len: u64, damaged: Option<u64>) -> CleaningStep {
-        let State { first, end, totals, .. } = self.state;
-        let pass = self.pass.get_or_insert_with(|| {
-            let mut pass = Pass { puts: map.iter().cloned().collect(), end, len: totals.len };
-            pass.puts.sort_unstable_by_key(|put| put.index);
-            // The puts after the last obsolete entry do not prevent its trim, and need no copy.
-            let can_stay = |put: &Put, end| put.index + 1 == end && Some(put.index) > damaged;
-            while let Some(put) = pass.puts.pop_if(|put| can_stay(put, pass.end)) {
-                pass.end = put.index;
-                pass.len -= put.stored_len();
-            }
-            Box::new(pass)
-        });
+    /// Plans a pass, which also covers the entry `damaged`.
+    pub(crate) fn new_pass(&self, damaged: Option<u64>) -> Box<Pass> {
+        let State { end, totals, .. } = self.state;
+        let mut pass = Pass { puts: self.map.iter().cloned().collect(), end, len: totals.len };
+        pass.puts.sort_unstable_by_key(|put| put.index);
+        // The puts after the last obsolete entry do not prevent its trim, and need no copy.
+        let can_stay = |put: &Put, end| put.index + 1 == end && Some(put.index) > damaged;
+        while let Some(put) = pass.puts.pop_if(|put| can_stay(put, pass.end)) {
+            pass.end = put.index;
+            pass.len -= put.stored_len();
+        }
+        Box::new(pass)
+    }
+
+    /// Returns a step that appends about `len` bytes, unless there is no pass.
+    pub(crate) fn next_step(&self, len: u64) -> Option<CleaningStep> {
+        let pass = self.pass.as_ref()?;
         let mut step = CleaningStep { puts: Vec::new(), first: pass.end, freed_len: pass.len };
         let mut taken_len = 0;
-        let rest = pass.puts[pass.puts.partition_point(|put| put.index < first)..].iter();
-        for put in rest.filter(|put| map.get(*put).is_some_and(|now| now.index == put.index)) {
+        let rest = &pass.puts[pass.puts.partition_point(|put| put.index < self.state.first)..];
+        let is_visible = |put: &&Put| self.map.get(*put).is_some_and(|now| now.index == put.index);
+        for put in rest.iter().filter(is_visible) {
             if taken_len >= len {
-                return CleaningStep { first: put.index, freed_len: 0, ..step };
+                return Some(CleaningStep { first: put.index, freed_len: 0, ..step });
             }
             taken_len += put.stored_len();
             step.puts.push(put.clone());
         }
-        step
+        Some(step)
     }
 
-    /// Plans a batch of the region `owner`.
-    pub(crate) fn plan(&self, owner: u64, changes: &Changes<'_>) -> Box<CompanionPlan> {
-        let Changes { map, added_to_head, appended, step, replaces, has_entries } = *changes;
-        let mut plan = Box::new(CompanionPlan {
-            ops: Batch::new(),
-            state: self.state,
-            drops_all: map.is_none(),
-            updates: SmallVec::new(),
-        });
-        let CompanionPlan { ops, state, updates, .. } = &mut *plan;
-        state.replacements = state.replacements.wrapping_add(replaces.into());
-        if map.is_none() {
-            state.first = state.end;
-            state.totals = Totals::default();
-        } else if let Some(step) = step {
+    /// Adds a batch of the region `owner` to `ops`, and its effects to `updates`. `hidden` has the keys
+    /// that are new in the head, and differ from those of `appended`. Returns the link after it.
+    pub(crate) fn encode<'a>(
+        &self,
+        (owner, context): (u64, Context<'_>),
+        hidden: impl Iterator<Item = &'a [u8]>,
+        appended: impl Iterator<Item = Record<'a>> + Clone,
+        (ops, updates): (&mut Batch, &mut Vec<Update>),
+    ) -> Option<CompanionLink> {
+        let mut state = self.state;
+        let map = Some(&self.map).filter(|_| !context.drops_all);
+        state.replacements = state.replacements.wrapping_add(context.replaces.into());
+        if context.drops_all {
+            (state.first, state.totals) = (state.end, Totals::default());
+            updates.push(Update::Clear);
+        } else if let Some(step) = context.step {
             state.first = step.first;
             state.totals.len -= step.freed_len;
         }
-        for old in added_to_head.iter().filter_map(|record| map?.get(record.key)) {
+        for old in hidden.filter_map(|key| map?.get(key)) {
             state.totals.hide(old);
-            updates.push((old.clone(), false));
+            updates.push(Update::Remove(old.clone()));
         }
-        let end = state.end + appended.len() as u64;
-        ops.append(appended.iter().zip(state.end..).map(|(record, index)| {
+        let end = state.end + appended.clone().count() as u64;
+        ops.append(appended.zip(state.end..).map(|(record, index)| {
             let mut trailer = Trailer { digest: 0, replacements: state.replacements };
             let trailer_len = if index + 1 == end { trailer.encoded_len() } else { 0 };
             let mut payload = Vec::with_capacity(record.encoded_len() + trailer_len);
             record.encode(&mut payload);
-            let put = record.value.map(|_| Put::new(&payload, record.key.len(), index));
+            let put = record.value.map(|_| Put::new(&payload, index));
             // Two puts compare faster than their keys.
-            let old = map.and_then(|map| {
-                put.as_ref().map_or_else(|| map.get(record.key), |put| map.get(put))
-            });
+            let old = map
+                .and_then(|map| put.as_ref().map_or_else(|| map.get(record.key), |it| map.get(it)));
             old.inspect(|old| state.totals.hide(old));
-            state.totals.add(&payload, record.value.is_some());
-            updates.extend(put.map(|put| (put, true)).or_else(|| Some((old?.clone(), false))));
+            state.totals.add(&payload, put.as_ref());
+            updates.extend(put.map(Update::Insert).or_else(|| old.cloned().map(Update::Remove)));
             if trailer_len > 0 {
                 trailer.digest = state.totals.digest;
                 trailer.encode(&mut payload);
             }
             Entry::new(index, 0, payload)
         }));
-        state.end = end;
-        let is_used = map.is_some() || !appended.is_empty();
-        let is_exact = has_entries || appended.is_empty();
+        let has_appended = std::mem::replace(&mut state.end, end) < end;
+        let is_used = has_appended || !context.drops_all;
+        let is_exact = context.has_entries || !has_appended;
         state.contents = is_used.then(|| if is_exact { state.exact() } else { Contents::Latest });
         let trims = state.first > self.state.first;
         if trims {
@@ -218,26 +216,33 @@ impl Companion {
             let value = if is_used { &owner.to_le_bytes()[..] } else { &[] };
             ops.save_meta_from_slice(OWNER_SLOT, Class::Ordered, value);
         }
-        plan
+        updates.push(Update::Finish(state));
+        self.link(state)
     }
 
-    /// Records that a plan was written. Returns the old map, if all of it is dropped.
-    pub(crate) fn apply(
-        &mut self,
-        plan: &mut CompanionPlan,
-        map: &mut Option<Arc<Map>>,
-    ) -> Option<Arc<Map>> {
-        self.state = plan.state;
-        self.pass.take_if(|pass| pass.end <= plan.state.first);
-        let dropped = map.take_if(|_| plan.drops_all);
-        if !plan.updates.is_empty() {
-            // This copies the map if a long scan is using it.
-            let map = Arc::make_mut(map.get_or_insert_default());
-            for (put, is_added) in plan.updates.drain(..) {
-                drop(if is_added { map.replace(put) } else { map.take(&put) });
+    /// Takes the updates of one batch that the log has written. Returns any map that it has dropped.
+    pub(crate) fn apply(&mut self, updates: impl Iterator<Item = Update>) -> Option<Arc<Map>> {
+        let mut dropped = None;
+        for update in updates {
+            // `make_mut` copies the map if a long scan is using it.
+            match update {
+                Update::Clear => dropped = Some(std::mem::take(&mut self.map)),
+                Update::Insert(put) => _ = Arc::make_mut(&mut self.map).replace(put),
+                Update::Remove(put) => _ = Arc::make_mut(&mut self.map).remove(&put),
+                Update::Finish(state) => {
+                    self.state = state;
+                    self.pass.take_if(|pass| pass.end <= state.first);
+                    break;
+                }
             }
         }
         dropped
+    }
+
+    /// Records that the map and the state are those after the group's last batch.
+    pub(crate) fn record_write(&mut self, owner: u64, garbage: &GarbageIndex) {
+        self.seq = self.group.seq();
+        garbage.record(owner, self.state.totals, &mut self.rank);
     }
 }
 
@@ -249,7 +254,7 @@ impl State {
 
 /// Continues a replay, and skips the unreadable entries. Returns an error that the log does not count
 /// as damage yet.
-fn read_rest(log: &Log, replay: &mut Replay) -> Result<Option<hardlog::Error>> {
+fn read_rest(log: &LogReader, replay: &mut Replay) -> Result<Option<hardlog::Error>> {
     let end = log.next_log_index();
     let mut read_error = None;
     let mut crcs = HashMap::new();

@@ -2,9 +2,9 @@
 
 mod open;
 
-use std::{fmt, marker::PhantomData, ops::Range, sync::Arc, time::Instant};
+use std::{fmt, iter, marker::PhantomData, ops::Range, sync::Arc, time::Instant};
 
-use hardlog::{Entry, Ticket};
+use hardlog::{Entry, internal::lock_unpoisoned};
 use protobuf::Message;
 
 use crate::{
@@ -12,12 +12,12 @@ use crate::{
     codec::CodecOf,
     env::{DefaultFileSystem, FileSystem},
     originals::Originals,
-    pending::infallible,
+    pending::{NO_INDEX, infallible},
     perf,
     purge::Purger,
-    region::{Region, Scan},
+    region::{Region, head_of},
     store::{Store, UNUSED_GROUPS_MAX},
-    write::{self, Failure},
+    write::{self, Failure, Written},
 };
 
 /// The logs and key-values of many Raft groups, called regions, in one directory.
@@ -60,11 +60,12 @@ impl<F: FileSystem> Engine<F> {
             }
             written => written.map_err(|failure| failure.error),
         };
-        let ticket = written?;
+        let (ticket, announcement) = written?;
         if sync {
             let started = Instant::now();
-            // DURABILITY: the caller asks for it.
-            store.syncs.sync(ticket)?;
+            // DURABILITY: the caller asks for it. Threads that wait here share one sync.
+            store.syncs.syncer.wait(ticket).map_err(Error::from_log)?;
+            drop(announcement);
             perf::record(|totals| totals.log_sync_duration += started.elapsed());
         }
         store.remove_unused(UNUSED_GROUPS_MAX);
@@ -76,7 +77,7 @@ impl<F: FileSystem> Engine<F> {
         log_batch: &mut LogBatch,
         sync: bool,
         failure: &Failure,
-    ) -> Result<Ticket> {
+    ) -> Result<Written<'_>> {
         let store = self.store();
         let mut write = || {
             self.purger.make_room_and_write(store, failure, || write::write(store, log_batch, sync))
@@ -92,7 +93,7 @@ impl<F: FileSystem> Engine<F> {
     /// `Io`.
     pub fn sync(&self) -> Result<()> {
         // DURABILITY: the caller asks for it.
-        self.store().syncer.sync().map_err(Error::from_log)
+        self.store().syncs.syncer.sync().map_err(Error::from_log)
     }
 
     /// Returns the value of a key.
@@ -142,9 +143,11 @@ impl<F: FileSystem> Engine<F> {
         reverse: bool,
         mut callback: C,
     ) -> Result<()> {
-        let Some(region) = self.store().find(region_id) else { return Ok(()) };
-        let scan = Scan { start: start_key, end: end_key, is_reverse: reverse };
-        region.scan(scan, &self.store().syncs, &mut callback)
+        if start_key.zip(end_key).is_none_or(|(start, end)| start < end) {
+            let scan = self.read(region_id, |region| region.scan(start_key, end_key))?;
+            scan.inspect(|scan| scan.visit(reverse, &mut callback));
+        }
+        Ok(())
     }
 
     /// Like [`Self::scan_raw_messages`], but decodes the values, and skips those that are not an
@@ -207,20 +210,13 @@ impl<F: FileSystem> Engine<F> {
         region_id: u64,
         log_idx: u64,
     ) -> Result<Option<M::Entry>> {
-        let syncs = &self.store().syncs;
-        let Some((region, indexes)) = self.find(region_id)? else { return Ok(None) };
-        if indexes.contains(&log_idx) {
-            match region.reader.at(log_idx) {
-                Err(hardlog::Error::Trimmed { .. } | hardlog::Error::BeyondEnd { .. }) => {
-                    region.await_removal(log_idx..log_idx + 1);
-                }
-                entry => {
-                    region.await_entries(log_idx + 1, syncs)?;
-                    return decode::<M, C>(region_id, entry).map(Some);
-                }
-            }
-        }
-        region.await_absence(syncs).map(|()| None)
+        let Some(region) = self.store().find(region_id) else { return Ok(None) };
+        let entry = match region.group.at(log_idx) {
+            Err(hardlog::Error::Trimmed { .. } | hardlog::Error::BeyondEnd { .. }) => None,
+            entry => Some(entry),
+        };
+        self.store().syncs.wait(Some(region_id), entry.as_ref().map_or(NO_INDEX, |_| log_idx))?;
+        entry.map(|entry| decode::<M, C>(region_id, entry)).transpose()
     }
 
     /// Appends the entries from `begin` up to but excluding `end` to `vec`, and returns their
@@ -258,38 +254,32 @@ impl<F: FileSystem> Engine<F> {
         if begin >= end {
             return Ok(0);
         }
-        let syncs = &self.store().syncs;
-        let Some((region, indexes)) = self.find(region_id)? else {
-            let is_evicted = self.store().empty.evicted().contains(&region_id);
-            return if is_evicted { Err(Error::EntryNotFound) } else { Ok(0) };
-        };
-        if !indexes.is_empty() && begin < indexes.start {
-            return region.await_absence(syncs).and(Err(Error::EntryCompacted));
-        }
-        if indexes.is_empty() || end > indexes.end {
-            return region.await_absence(syncs).and(Err(Error::EntryNotFound));
-        }
+        let store = self.store();
+        let region = store.find(region_id);
+        let state = region.as_ref().map(|region| region.group.state());
+        let indexes = state.as_ref().map_or(0..0, |state| state.indexes());
         let max_size = max_size.unwrap_or(usize::MAX);
-        let entries = region.reader.entries(begin..end, max_size as u64);
         let len_before = vec.len();
-        // A concurrent write may have shortened the log.
-        let fetched = entries.id_at(end - 1).map_err(Error::from_log).and_then(|_| {
-            for entry in entries {
-                let is_last = entry.as_ref().is_ok_and(|entry| entry.payload.len() > max_size);
-                vec.push(decode::<M, C>(region_id, entry)?);
-                // The iterator would read the next entry to learn its length.
-                if is_last {
-                    break;
-                }
+        let fetched = match state {
+            Some(state) if indexes.contains(&begin) && end <= indexes.end => {
+                let mut entries = state.entries(begin..end, max_size as u64);
+                // The iterator would read the entry after a long one to learn its length.
+                let mut is_full = false;
+                iter::from_fn(|| {
+                    let entry = if is_full { None } else { entries.next() }?;
+                    is_full = entry.as_ref().is_ok_and(|entry| entry.payload.len() > max_size);
+                    Some(entry)
+                })
+                .try_for_each(|entry| decode::<M, C>(region_id, entry).map(|it| vec.push(it)))
             }
-            region.await_entries(end, syncs)
-        });
-        if fetched.is_err() {
-            vec.truncate(len_before);
-            region.await_removal(begin..end);
-            region.await_absence(syncs)?;
-        }
-        fetched.map(|()| vec.len() - len_before)
+            _ if !indexes.is_empty() && begin < indexes.start => Err(Error::EntryCompacted),
+            Some(state) if !head_of(&state).is_empty() => Err(Error::EntryNotFound),
+            _ if lock_unpoisoned(&store.evicted).contains(&region_id) => Err(Error::EntryNotFound),
+            _ => Ok(()),
+        };
+        let last = if fetched.is_ok() && vec.len() > len_before { end - 1 } else { NO_INDEX };
+        let fetched = store.syncs.wait(Some(region_id), last).and(fetched);
+        fetched.inspect_err(|_| vec.truncate(len_before)).map(|()| vec.len() - len_before)
     }
 
     /// Returns the index of a region's first entry, if it has entries.
@@ -307,7 +297,7 @@ impl<F: FileSystem> Engine<F> {
     /// returns 0.
     pub fn compact_to(&self, region_id: u64, index: u64) -> u64 {
         // Like any write, this does not wait for the syncs of others.
-        let first_index = || self.store().indexes(region_id).0.next();
+        let first_index = || self.store().find(region_id)?.group.state().indexes().next();
         let Some(first) = first_index() else { return 0 };
         let mut batch = LogBatch::default();
         batch.add_command(region_id, Command::Compact { index });
@@ -337,8 +327,7 @@ impl<F: FileSystem> Engine<F> {
     /// until it is cleaned, even without entries and keys. If a purge or a full disk finds 1,024 or
     /// more such empty regions, they exist only until the engine is closed.
     pub fn raft_groups(&self) -> Vec<u64> {
-        let mut ids = infallible(self.store().existing(usize::MAX));
-        ids.extend(self.store().empty.evicted().iter());
+        let mut ids = self.ids(usize::MAX);
         ids.sort_unstable();
         ids.dedup();
         ids
@@ -346,7 +335,7 @@ impl<F: FileSystem> Engine<F> {
 
     /// Returns whether there are no regions.
     pub fn is_empty(&self) -> bool {
-        infallible(self.store().existing(1)).is_empty() && self.store().empty.evicted().is_empty()
+        self.ids(1).is_empty()
     }
 
     /// Returns the bytes of the log's files, including those that wait to be reused and the reserve
@@ -383,7 +372,7 @@ impl<F: FileSystem> Engine<F> {
     pub(crate) fn shut_down(&mut self) -> Result<()> {
         let Some(store) = self.store.take() else { return Ok(()) };
         // A forked child must not take the locks of its parent's threads.
-        if store.syncer.check_usable().is_ok() {
+        if store.syncs.syncer.check_usable().is_ok() {
             clean::replace_damaged(&store);
             self.originals.take().into_iter().for_each(Originals::unshare);
         }
@@ -396,28 +385,27 @@ impl<F: FileSystem> Engine<F> {
         self.store.as_ref().expect("only closing takes the store")
     }
 
+    /// Returns what `read` finds in a region that has a group, once no power cut can undo that.
+    fn read<T>(&self, id: u64, read: impl FnOnce(&Region) -> T) -> Result<Option<T>> {
+        let found = self.store().find(id).as_ref().map(read);
+        self.store().syncs.wait(Some(id), NO_INDEX).map(|()| found)
+    }
+
     fn value(&self, id: u64, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        let found = self.store().table().get(&id).map(|region| region.get(key));
-        let (value, pending) = found.unwrap_or_default();
-        self.store().syncs.wait(pending).map(|()| value)
+        self.read(id, |region| region.get(key)).map(Option::flatten)
     }
 
     fn indexes(&self, id: u64) -> Range<u64> {
-        let (indexes, pending) = self.store().indexes(id);
-        infallible(self.store().syncs.wait(pending));
-        indexes
+        infallible(self.read(id, |region| region.group.state().indexes())).unwrap_or_default()
     }
 
-    /// Returns a region that exists, and the indexes of its entries, which may not be durable yet.
-    fn find(&self, id: u64) -> Result<Option<(Arc<Region>, Range<u64>)>> {
-        let Some(region) = self.store().find(id) else { return Ok(None) };
-        let view = region.view();
-        let indexes = view.exists().then(|| view.indexes.clone());
-        drop(view);
-        match indexes {
-            Some(indexes) => Ok(Some((region, indexes))),
-            None => region.await_absence(&self.store().syncs).map(|()| None),
-        }
+    /// The ids of up to `count` regions that exist, and as many evicted ones.
+    fn ids(&self, count: usize) -> Vec<u64> {
+        let store = self.store();
+        let existing = store.regions().filter(Region::exists).take(count);
+        let mut ids: Vec<_> = existing.map(|region| region.id).collect();
+        ids.extend(lock_unpoisoned(&store.evicted).iter().take(count));
+        infallible(store.syncs.wait(None, NO_INDEX).map(|()| ids))
     }
 }
 

@@ -38,7 +38,7 @@ mod config;
 #[cfg(feature = "convert")]
 pub mod convert;
 mod directory;
-mod empty;
+mod encode;
 mod engine;
 pub mod env;
 mod error;
@@ -47,7 +47,6 @@ mod load;
 mod originals;
 mod pending;
 mod perf;
-mod plan;
 mod purge;
 mod realign;
 mod region;

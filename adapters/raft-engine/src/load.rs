@@ -12,15 +12,15 @@ use std::{
     sync::Arc,
 };
 
-use hardlog::{DataLoss, Groups, HardState, Index, Log, LogReader, error::Damage};
-use hardlog_adapter_core::key_values::{Contents, Header, OWNER_SLOT, Record, Replay, join_head};
+use hardlog::{DataLoss, Groups, HardState, Index, LogReader, error::Damage, internal::Group};
+use hardlog_adapter_core::key_values::{Contents, Header, OWNER_SLOT, Record, Replay};
 
 use crate::{
     Config, Error, RecoveryMode, Result,
     companion::Companion,
     realign::{self, Step, first_suspect},
-    region::{Region, records_of},
-    store::{Keys, Store, Table},
+    region::{NoRegion, Region, head_of, records_of},
+    store::Store,
 };
 
 /// An error describes this many regions, and any others that can be kept only without some values.
@@ -74,8 +74,11 @@ enum Cause {
 struct Loader<'a> {
     groups: &'a Groups,
     resolution: &'a Resolution,
-    table: Table,
-    keys: Keys,
+    /// The regions and their companions, by id.
+    table: HashMap<u64, Region, foldhash::fast::RandomState>,
+    attached: HashMap<u64, Companion>,
+    /// The groups that store nothing.
+    blank: HashSet<u64>,
     /// The companions that no region has claimed yet, with their owners.
     companions: HashMap<u64, u64>,
     /// The groups with entries that have lost writes, and name neither a region nor an owner.
@@ -101,8 +104,9 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
     let mut loader = Loader {
         groups: &groups,
         resolution,
-        table: Table::default(),
-        keys: Keys::default(),
+        table: HashMap::default(),
+        attached: HashMap::new(),
+        blank: HashSet::new(),
         companions: HashMap::new(),
         ownerless: HashSet::new(),
         corrupt: HashMap::new(),
@@ -113,13 +117,13 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
     };
     loader.read_groups()?;
     loader.check(config)?;
-    let Loader { table, keys, damaged, damaged_groups, steps, loss, .. } = loader;
+    let Loader { table, mut attached, blank, damaged, damaged_groups, steps, loss, .. } = loader;
     if !damaged.is_empty() {
         groups.remove_all(damaged_groups).map_err(Error::from_log)?;
         tracing::error!(dir = config.dir, regions = ?damaged.keys(), "discarded damaged regions");
     }
     if !steps.is_empty() {
-        drop(table);
+        drop((table, attached));
         realign::apply(&groups, steps).map_err(Error::from_log)?;
         return load(groups, config, resolution);
     }
@@ -136,7 +140,20 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
             acknowledged => acknowledged.map_err(Error::from_log)?,
         }
     }
-    Ok(Store::new(groups, table, keys, config))
+    // A former companion must not hide the region that has its key as id.
+    for group in
+        blank.iter().filter(|key| table.contains_key(key)).filter_map(|key| groups.group(*key))
+    {
+        group.attachment().get_or_init(|| Box::new(NoRegion));
+    }
+    let store = Store::new(groups, blank, config);
+    for (id, region) in &table {
+        let companion = attached.remove(id);
+        if companion.is_some() || *id != region.group.key() {
+            store.attach(region, companion);
+        }
+    }
+    Ok(store)
 }
 
 impl Loader<'_> {
@@ -147,8 +164,7 @@ impl Loader<'_> {
                 self.corrupt.insert(group.key, damage);
                 continue;
             }
-            let log = self.groups.get(group.key).map_err(Error::from_log)?;
-            owners.extend(self.read_group(group.key, log));
+            owners.extend(self.read_group(self.groups.group(group.key).expect("it is intact")));
         }
         let starts = owners.iter().filter_map(|id| Some((*id, self.start_replay(*id)?)));
         let mut replays: Vec<_> = starts.collect();
@@ -175,7 +191,7 @@ impl Loader<'_> {
             self.accept(key, Some(key), Cause::LostWrites, [step]);
         }
         for (key, owner) in mem::take(&mut self.companions) {
-            let region = self.table.get(&owner).map(|region| has_lost_writes(&region.reader));
+            let region = self.table.get(&owner).map(|region| has_lost_writes(&region.group));
             if self.has_loss(key) || region.unwrap_or_else(|| self.has_loss(owner)) {
                 // The region has returned to a time before this companion.
                 self.accept(owner, Some(key), Cause::LostWrites, [Step::Remove(key)]);
@@ -186,25 +202,22 @@ impl Loader<'_> {
         }
         for id in self.damaged.keys() {
             let Some(region) = self.table.remove(id) else { continue };
-            let companion = region.lock().companion.as_ref().map(|companion| companion.key);
-            for key in companion.into_iter().chain([region.key]) {
-                self.keys.hidden.remove(&key);
-                self.damaged_groups.push(key);
-            }
+            let companion = self.attached.remove(id).map(|companion| companion.group.key());
+            self.damaged_groups.extend(companion.into_iter().chain([region.group.key()]));
         }
         Ok(())
     }
 
     /// Classifies a group. Returns the id if it is a region with a companion.
-    fn read_group(&mut self, key: u64, log: Log) -> Option<u64> {
-        let reader = log.reader();
+    fn read_group(&mut self, reader: Group) -> Option<u64> {
+        let key = reader.key();
         self.loss = self.loss.max(reader.data_loss());
         // `attach_companion` decides about a companion's losses.
         if let Some(owner) = reader.meta(OWNER_SLOT).and_then(|id| id[..].try_into().ok()) {
             self.companions.insert(key, u64::from_le_bytes(owner));
             return None;
         }
-        let head = join_head(|slot| reader.meta(slot));
+        let head = head_of(&reader.state()).into_owned();
         if head.is_empty() && has_lost_writes(&reader) && !is_blank(&reader) {
             self.ownerless.insert(key);
             return None;
@@ -220,28 +233,25 @@ impl Loader<'_> {
             if !is_blank(&reader) {
                 self.add_damage(id, key, Cause::Other(FOREIGN.to_owned()));
             } else if !self.is_unaccepted(id, &reader) {
-                self.keys.spare.insert(key);
+                self.blank.insert(key);
             }
             return None;
         };
-        if id != key {
-            self.keys.hidden.insert(key, id);
-        }
-        self.table.insert(id, Arc::new(Region::new(id, key, log, &head)));
+        self.table.insert(id, Region { id, group: reader });
         header.companion.map(|_| id)
     }
 
     /// Starts to replay the companion of a region, if that has one.
     fn start_replay(&self, id: u64) -> Option<Replay> {
-        let view = self.table[&id].view();
-        let (header, records) = Header::split(&view.head)?;
+        let head = head_of(&self.table[&id].group.state()).into_owned();
+        let (header, records) = Header::split(&head)?;
         let link = header.companion?;
-        let first = self.groups.get(link.key).map_or(0, |log| log.first_log_index());
+        let first = self.groups.group(link.key).map_or(0, |log| log.first_log_index());
         Some(Replay::new(link, records, first))
     }
 
     fn has_loss(&self, key: u64) -> bool {
-        self.groups.get(key).is_ok_and(|log| has_lost_writes(&log.reader()))
+        self.groups.group(key).is_some_and(|group| has_lost_writes(&group))
     }
 
     fn attach_companion(&mut self, id: u64, started: Replay) -> Result<()> {
@@ -252,17 +262,17 @@ impl Loader<'_> {
         }
         let other =
             || Cause::Other(format!("some of its key-values, in group {key}, are damaged or lost"));
-        let region = Arc::clone(&self.table[&id]);
-        let has_loss = has_lost_writes(&region.reader) || self.has_loss(key);
+        let region = self.table[&id].clone();
+        let has_loss = has_lost_writes(&region.group) || self.has_loss(key);
         if self.ownerless.remove(&key) {
             self.accept(id, Some(key), Cause::LostWrites, [Step::Own(key, id)]);
         } else if self.companions.remove(&key).is_none() {
             let cause = if has_loss { Cause::MixedValues } else { other() };
-            self.accept(id, None, cause, [Step::Link(region.key, None)]);
+            self.accept(id, None, cause, [Step::Link(region.group.key(), None)]);
             return Ok(());
         }
-        let (companion, replay) =
-            Companion::load(self.groups, started, records_of(&region.view().head))?;
+        let head = head_of(&region.group.state()).into_owned();
+        let (companion, replay) = Companion::load(self.groups, started, records_of(&head))?;
         if !replay.is_current() && !has_loss && replay.skipped_count == 0 {
             // These can be another node's values.
             self.add_damage(id, key, other());
@@ -270,12 +280,10 @@ impl Loader<'_> {
             self.accept(id, Some(key), cause, steps);
         }
         // The digest cannot show that the last batches are lost.
-        if self.is_unaccepted(id, &companion.log.reader()) {
+        if self.is_unaccepted(id, &companion.group) {
             self.add_damage(id, key, Cause::LostWrites);
         }
-        region.lock().companion = Some(Box::new(companion));
-        region.view_mut().map = Some(Arc::new(replay.map));
-        self.keys.hidden.insert(key, id);
+        self.attached.insert(id, Companion { map: Arc::new(replay.map), ..companion });
         Ok(())
     }
 
@@ -371,7 +379,7 @@ fn realignment(
     replay: &Replay,
     has_loss: bool,
 ) -> Option<(Cause, Vec<Step>)> {
-    let is_older = has_lost_writes(&region.reader);
+    let is_older = has_lost_writes(&region.group);
     let lost_values = match replay.skipped_count {
         0 => Cause::MixedValues,
         count => Cause::LostValues { count, has_loss },
@@ -379,13 +387,16 @@ fn realignment(
     let earlier = replay.linked_end().filter(|(end, _)| is_older && *end < replay.indexes.end);
     if let Some((end, is_whole)) = earlier {
         let cause = if is_whole { Cause::LostWrites } else { lost_values };
-        return Some((cause, vec![Step::Truncate(companion.key, end)]));
+        return Some((cause, vec![Step::Truncate(companion.group.key(), end)]));
     }
     // `clean::replace_damaged` then trims any unreadable entries.
-    let link = Step::Link(region.key, Some(companion.exact_link()));
-    let suspect = first_suspect(&region.reader).filter(|_| is_older);
+    let link = Step::Link(region.group.key(), companion.exact_link());
+    let suspect = first_suspect(&region.group).filter(|_| is_older);
     if let Some(from) = suspect.filter(|_| replay.may_follow_replacement()) {
-        return Some((Cause::LaterValues(from), vec![Step::Truncate(region.key, from), link]));
+        return Some((
+            Cause::LaterValues(from),
+            vec![Step::Truncate(region.group.key(), from), link],
+        ));
     }
     let cause = match replay.link.contents {
         Contents::Exact { first, end, .. } if replay.indexes != (first..end) => Cause::MixedValues,

@@ -1,77 +1,98 @@
 //! Keeps readers from seeing a synced batch before its sync, because a power cut could undo it.
 //!
-//! A write changes the log and the views at once, so that the next write to a region can share its
-//! sync. It leaves its ticket in those views. A reader takes its result first, and then holds it back
-//! until that ticket is durable.
+//! The log shows a batch at once, so that the next write to a region can share its sync. The writer
+//! therefore *announces* it first. A reader takes its result, and then holds that back until each
+//! announced batch that it may include is durable.
 //!
 //! Readers wait for the writer, and not in the log's commit queue. There they would count as members
 //! of the next commit group, which its leader would then wait for.
 
-use std::{
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+use std::sync::{
+    Arc, Mutex, OnceLock,
+    atomic::{AtomicBool, Ordering},
 };
 
-use hardlog::{Syncer, Ticket};
+use hardlog::{
+    Index, Syncer, Ticket,
+    internal::{Group, lock_unpoisoned},
+};
 
 use crate::{Error, Result};
 
-/// After this time a reader asks the log itself, because the writer's sync may have failed.
-const WRITER_WAIT_MAX: Duration = Duration::from_millis(100);
+/// Stands for no entry in an announcement, and for all of a region in a read.
+pub(crate) const NO_INDEX: Index = Index::MAX;
 
-/// The synced batches of a region that may not be durable yet.
-#[derive(Clone, Copy)]
-pub(crate) struct Pending {
-    /// That of the latest one.
-    pub(crate) ticket: Ticket,
-    /// They have written no entry before this index.
-    pub(crate) first_index: u64,
+/// A synced batch that is about to be written, or may not be durable.
+struct Pending {
+    /// The first group that shows it, and the sequence number of that before it does.
+    witness: (Group, u64),
+    /// Its regions in ascending order, each with the lowest index that it writes.
+    regions: Vec<(u64, Index)>,
+    /// Set when its writer is done: to the ticket, unless it was not written.
+    outcome: OnceLock<Option<Ticket>>,
 }
 
-/// Lets readers wait for the syncs of writers.
+/// The announced batches.
 pub(crate) struct Syncs {
-    syncer: Syncer,
-    reader_count: Mutex<usize>,
-    ended: Condvar,
+    pub(crate) syncer: Syncer,
+    pending: Mutex<Vec<Arc<Pending>>>,
+    has_pending: AtomicBool,
+}
+
+/// Readers may wait until this is dropped, which must follow the batch's sync.
+pub(crate) struct Announcement<'a> {
+    syncs: &'a Syncs,
+    pending: Arc<Pending>,
+    pub(crate) ticket: Option<Ticket>,
 }
 
 impl Syncs {
     pub(crate) fn new(syncer: Syncer) -> Self {
-        Self { syncer, reader_count: Mutex::new(0), ended: Condvar::new() }
+        Self { syncer, pending: Mutex::default(), has_pending: AtomicBool::new(false) }
     }
 
-    /// Returns `pending` unless it is durable.
-    pub(crate) fn unfinished(&self, pending: Option<Pending>) -> Option<Pending> {
-        pending.filter(|pending| pending.ticket > self.syncer.durable())
+    /// Announces a batch whose regions the caller has locked. If the write fails, the caller must drop
+    /// the result before those locks.
+    pub(crate) fn announce(&self, first: &Group, regions: Vec<(u64, Index)>) -> Announcement<'_> {
+        let witness = (first.clone(), first.seq());
+        let pending = Arc::new(Pending { witness, regions, outcome: OnceLock::new() });
+        let mut all = lock_unpoisoned(&self.pending);
+        all.push(Arc::clone(&pending));
+        self.has_pending.store(true, Ordering::Release);
+        Announcement { syncs: self, pending, ticket: None }
     }
 
-    /// Makes a writer's batch durable, and wakes the readers.
-    pub(crate) fn sync(&self, ticket: Ticket) -> Result<()> {
-        // DURABILITY: the caller of the write asks for it. Threads that wait here share one sync.
-        let synced = self.syncer.wait(ticket).map_err(Error::from_log);
-        if *self.reader_count() > 0 {
-            self.ended.notify_all();
-        }
-        synced
-    }
-
-    /// Blocks a reader, which must hold no lock, until `pending` is durable.
+    /// Blocks a reader, which holds no lock, until it may return what it has read. That is the entries
+    /// up to `last` of one region, or anything about all regions.
     ///
     /// # Errors
-    /// `Io` if its sync has failed.
-    pub(crate) fn wait(&self, pending: Option<Pending>) -> Result<()> {
-        let Some(Pending { ticket, .. }) = self.unfinished(pending) else { return Ok(()) };
-        let mut reader_count = self.reader_count();
-        *reader_count += 1;
-        let is_running = |_: &mut usize| self.unfinished(pending).is_some();
-        let woken = self.ended.wait_timeout_while(reader_count, WRITER_WAIT_MAX, is_running);
-        *woken.unwrap_or_else(PoisonError::into_inner).0 -= 1;
-        // DURABILITY: the reader may act on the batch once this returns.
-        self.syncer.wait(ticket).map_err(Error::from_log)
+    /// `Io` if the sync of such a batch has failed.
+    pub(crate) fn wait(&self, region: Option<u64>, last: Index) -> Result<()> {
+        if !self.has_pending.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let may_be_included = |pending: &&Arc<Pending>| {
+            let Pending { witness: (group, seq), regions, .. } = &***pending;
+            let find = |id| regions.binary_search_by_key(&id, |(id, _)| *id);
+            region.is_none_or(|id| find(id).is_ok_and(|at| regions[at].1 <= last))
+                && group.seq() != *seq
+        };
+        let batches: Vec<_> =
+            lock_unpoisoned(&self.pending).iter().filter(may_be_included).cloned().collect();
+        let mut tickets = batches.iter().filter_map(|pending| *pending.outcome.wait());
+        // DURABILITY: the reader may act on the batch once this returns. It syncs only if the writer's
+        // sync has failed.
+        tickets.try_for_each(|ticket| self.syncer.wait(ticket)).map_err(Error::from_log)
     }
+}
 
-    fn reader_count(&self) -> MutexGuard<'_, usize> {
-        self.reader_count.lock().unwrap_or_else(PoisonError::into_inner)
+impl Drop for Announcement<'_> {
+    fn drop(&mut self) {
+        self.pending.outcome.get_or_init(|| self.ticket);
+        let durable = Some(self.syncs.syncer.durable());
+        let mut all = lock_unpoisoned(&self.syncs.pending);
+        all.retain(|pending| pending.outcome.get().is_none_or(|ticket| *ticket > durable));
+        self.syncs.has_pending.store(!all.is_empty(), Ordering::Release);
     }
 }
 

@@ -5,17 +5,17 @@ use std::{cell::RefCell, ops::AddAssign, time::Duration};
 /// The total durations of the phases of one thread's writes.
 #[derive(Clone, Debug, Default)]
 pub struct PerfContext {
-    /// Translating batches into those of the log.
+    /// Creating regions, waiting for their other writers, and translating batches for the log.
     pub log_populating_duration: Duration,
-    /// Creating regions, and waiting for other writers of the same regions.
+    /// Always zero.
     pub write_wait_duration: Duration,
-    /// Writing to the log, including any rotation.
+    /// Writing to the log, including any rotation, and making the batches visible.
     pub log_write_duration: Duration,
     /// Always zero.
     pub log_rotate_duration: Duration,
     /// Waiting for syncs.
     pub log_sync_duration: Duration,
-    /// Making written batches visible.
+    /// Always zero.
     pub apply_duration: Duration,
 }
 

@@ -2,22 +2,24 @@
 //!
 //! The log frees old segments by itself, and rewrites the live entries in them. Only live entries
 //! therefore hold back space, and the age of a region's segments says nothing about it.
+//!
+//! Some applications drop a region by compacting it, and never clean it. raft-engine lists such a
+//! region while it is open, but a purge deletes the last file that mentions it. Here it would keep
+//! its group, which every segment repeats and for which the log reserves space. A purge therefore
+//! *evicts* it: the group is removed, and only the id stays in memory until the engine is closed.
 
-use std::{
-    collections::HashSet,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc, Mutex, MutexGuard,
+    atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use hardlog::{Log, Ticket, fs::Fs};
+use hardlog::{Log, fs::Fs, internal::lock_unpoisoned};
 
 use crate::{
     Config, Error, Result, clean,
     region::Region,
     store::{Store, UNUSED_GROUPS_MAX},
-    write::{self, Failure, Written},
+    write::{self, Attempt, Failure, Written},
 };
 
 /// Space is short if the volume cannot take the directory's size divided by this number.
@@ -54,7 +56,7 @@ impl Purger {
     }
 
     pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_unpoisoned(&self.log)
     }
 
     /// See [`Engine::purge_expired_files`](crate::Engine::purge_expired_files).
@@ -70,11 +72,12 @@ impl Purger {
                 free < used / HEADROOM_DIVISOR && (free > 0 || config.volume_len().is_some())
             });
             // The log frees this by itself in time, so it is no reason to make the application flush.
-            let used = used.saturating_sub(store.syncer.tolerated_len().map_err(Error::from_log)?);
+            let tolerated_len = store.syncs.syncer.tolerated_len().map_err(Error::from_log)?;
+            let used = used.saturating_sub(tolerated_len);
             let is_too_much = is_short || used > config.purge_threshold.0;
             Result::Ok(is_too_much.then_some(Excess { used, is_short }))
         };
-        let has_refused = self.has_refused.swap(false, Ordering::Relaxed);
+        let has_refused = self.has_refused.swap(false, Relaxed);
         let needs_space = has_refused || excess()?.is_some();
         if needs_space {
             store.garbage.start_round();
@@ -93,41 +96,45 @@ impl Purger {
 
     /// Repeats a write that has found the disk full, after freeing what can be freed. Many
     /// applications stop at the first error, so the write waits for the log's reclamation.
-    pub(crate) fn make_room_and_write(
+    pub(crate) fn make_room_and_write<'a>(
         &self,
         store: &Store,
         failure: &Failure,
-        write: impl FnOnce() -> Written,
-    ) -> Result<Ticket> {
+        write: impl FnOnce() -> Attempt<'a>,
+    ) -> Result<Written<'a>> {
         let mut log = self.log();
         evict_empty(store);
         // Without threads, the log has reclaimed before it refused the write.
-        if !failure.awaits_reclamation && store.take_has_written() && log.has_threads() {
+        if !failure.awaits_reclamation
+            && store.has_written.swap(false, Relaxed)
+            && log.has_threads()
+        {
             reclaim(&mut log)?;
         }
         let written = write().map_err(|failure| failure.error);
         if written.as_ref().is_err_and(Error::is_disk_full) {
-            self.has_refused.store(true, Ordering::Relaxed);
+            self.has_refused.store(true, Relaxed);
         }
         written
     }
 }
 
-/// Removes the groups of the empty regions, if there are many; see `empty`. A failure is only logged,
+/// Removes the groups of the empty regions, if there are many. A failure is only logged,
 /// because they cost nothing but space.
 fn evict_empty(store: &Store) {
-    if !store.empty.take_needs_search() {
+    if store.empty_count.load(Relaxed) < UNUSED_GROUPS_MAX {
         return;
     }
-    let mut regions: Vec<_> =
-        store.table().values().filter(|region| region.view().is_empty()).cloned().collect();
+    store.empty_count.store(0, Relaxed);
+    let mut regions: Vec<_> = store.regions().filter(Region::is_empty).collect();
     if regions.len() < UNUSED_GROUPS_MAX {
+        store.empty_count.fetch_add(regions.len(), Relaxed);
         return;
     }
     regions.sort_unstable_by_key(|region| region.id);
     let mut batches = regions.chunks(EVICTED_PER_BATCH_MAX);
     if let Err(error) = batches.try_for_each(|regions| write::evict(store, regions)) {
-        store.empty.request_search();
+        store.empty_count.fetch_add(regions.len(), Relaxed);
         tracing::warn!(%error, "failed to free the space of empty regions; will retry");
     }
     store.remove_unused(1);
@@ -172,41 +179,23 @@ fn with_entries(store: &Store) -> Vec<(u64, u64)> {
 
 /// The regions with many or large entries, of which some are in sealed segments.
 fn with_long_logs(store: &Store, config: &Config) -> Vec<(u64, u64)> {
-    let groups = store.groups.list().into_iter();
-    let sealed: HashSet<u64> = groups.filter(|it| it.oldest.is_some()).map(|it| it.key).collect();
-    let regions = store.regions().into_iter().filter(|region| sealed.contains(&region.key));
+    let regions = store.regions().filter(|region| region.group.state().has_sealed_entries());
     ranked(regions, |count, len| {
         count >= ENTRY_COUNT_MIN || len > config.target_file_size.0 / LARGE_DIVISOR
     })
 }
 
-/// The bytes and the id of each region whose [`measure`] is accepted, largest first.
+/// The bytes and the id of each region whose number of entries and bytes are accepted, largest first.
 fn ranked(
-    regions: impl IntoIterator<Item = Arc<Region>>,
+    regions: impl Iterator<Item = Region>,
     accepts: impl Fn(u64, u64) -> bool,
 ) -> Vec<(u64, u64)> {
-    let mut ranks = Vec::new();
-    for region in regions {
-        let (count, len) = measure(&region);
-        if accepts(count, len) {
-            ranks.push((len, region.id));
-        }
-    }
+    let rank = |region: Region| {
+        let indexes = region.group.state().indexes();
+        let len = region.group.live_len();
+        accepts(indexes.end - indexes.start, len).then_some((len, region.id))
+    };
+    let mut ranks: Vec<_> = regions.filter_map(rank).collect();
     ranks.sort_unstable_by(|a, b| b.cmp(a));
     ranks
-}
-
-/// Returns the number of a region's entries, and about how many bytes they take. Only the first
-/// call after an open reads the log.
-fn measure(region: &Region) -> (u64, u64) {
-    let view = region.view();
-    let count = view.indexes.end - view.indexes.start;
-    if let Some(len) = view.entries_len {
-        return (count, len);
-    }
-    drop(view);
-    let _writer = region.lock();
-    let len = region.reader.live_bytes();
-    region.view_mut().entries_len = Some(len);
-    (count, len)
 }

@@ -7,9 +7,9 @@
 //! were written after that batch, because one of those could commit the replacements.
 
 use hardlog::{Batch, Class, Groups, Index, LogReader};
-use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT, join_head};
+use hardlog_adapter_core::key_values::{CompanionLink, Header, OWNER_SLOT};
 
-use crate::plan::replace_head;
+use crate::{encode::replace_head, region::head_of};
 
 /// One change to the group with this key.
 pub(crate) enum Step {
@@ -39,15 +39,15 @@ pub(crate) fn apply(groups: &Groups, steps: Vec<Step>) -> hardlog::Result<()> {
             }
             Step::Remove(key) => groups.remove(key)?,
             Step::Link(key, companion) => {
-                let mut log = groups.get(key)?;
-                let old = join_head(|slot| log.meta(slot));
+                let old = groups.group(key).map(|group| head_of(&group.state()).into_owned());
+                let old = old.unwrap_or_default();
                 let (header, records) = Header::split(&old).unwrap_or_default();
                 let mut new = Vec::new();
                 Header { companion, ..header }.encode(&mut new);
                 records.for_each(|record| record.encode(&mut new));
                 let mut batch = Batch::new();
                 replace_head(&old, &new, &mut batch);
-                log.write(&batch)?;
+                groups.get(key)?.write(&batch)?;
             }
         }
     }

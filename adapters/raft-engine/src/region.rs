@@ -1,200 +1,154 @@
-//! A region in memory: what readers see of it, and the lock that orders its writers.
+//! A region in memory, and the reads of its key-values.
 //!
-//! INVARIANT: a reader waits for the disk only if its result may depend on a synced batch that is
-//! not durable yet (see `pending`), and never for the application. Only the holder of the writer lock
-//! changes the view, briefly, and no lock is held while a scan calls back.
+//! The log's record of the group has the region's entries, its head and the lock of its writers. Only a
+//! region with a companion, or with another key than its id, has an attachment beside that.
+//!
+//! INVARIANT: a reader waits for the disk only in `pending`, and never for the application. Only the
+//! holder of the group's lock changes the attachment, briefly.
 
 use std::{
+    borrow::Cow,
     cmp::Ordering,
-    ops::{Bound, Range},
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        TryLockError,
-        atomic::{self, AtomicU64},
-    },
+    ops::{Bound, RangeBounds},
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
     thread,
 };
 
-use hardlog::{Log, LogReader};
-use hardlog_adapter_core::key_values::{Header, Map, Record, Records};
-use smallvec::SmallVec;
+use hardlog::internal::{Group, GroupState};
+use hardlog_adapter_core::key_values::{Header, Map, Record, Records, join_head};
 
-use crate::{
-    Result,
-    companion::Companion,
-    pending::{Pending, Syncs},
-};
+use crate::companion::Companion;
 
 /// A scan of at most this many puts copies them. A longer one shares the map, so the next write has to
 /// copy that if the scan is still running.
 const COPIED_PUTS_MAX: usize = 64;
 
-/// An encoded head. The usual one is part of its region, which saves each write a cache miss.
-pub(crate) type Head = SmallVec<u8, 64>;
-
-/// A region and its group. It may be absent, which is the state before its first write and after
-/// `Command::Clean`.
+/// A region and its group. It is *absent* while its head is empty, which is before its first write
+/// and after `Command::Clean`.
+#[derive(Clone)]
 pub(crate) struct Region {
     pub(crate) id: u64,
-    /// The key of the group. It is `id` unless another group already had that key.
-    pub(crate) key: u64,
-    pub(crate) reader: LogReader,
-    view: RwLock<View>,
-    /// The first entry of a synced batch that the log may show although the view does not yet, or
-    /// `u64::MAX`.
-    appending_from: AtomicU64,
-    /// Held from the planning of a write until the view shows it.
-    pub(crate) writer: Mutex<WriterState>,
+    pub(crate) group: Group,
 }
 
-/// The contents of a region as of its last write.
-#[derive(Default)]
-pub(crate) struct View {
-    /// The indexes of the entries.
-    pub(crate) indexes: Range<u64>,
-    /// An estimate of the entries' bytes, or `None` if they were not measured since the open.
-    pub(crate) entries_len: Option<u64>,
-    /// The encoded head. It is empty if the region is absent.
-    pub(crate) head: Head,
-    /// The visible puts of the companion, if the head links to one. They have other keys than the head.
-    pub(crate) map: Option<Arc<Map>>,
-    pub(crate) pending: Option<Pending>,
+/// The attachment of a region's group.
+struct Attachment {
+    id: u64,
+    companion: RwLock<Option<Companion>>,
 }
 
-/// The part of a region that only writers use.
-pub(crate) struct WriterState {
-    pub(crate) companion: Option<Box<Companion>>,
-    /// `None` once the group is released for removal. A writer must then look the region up again.
-    pub(crate) log: Option<Log>,
-}
+/// The attachment of a companion's group.
+pub(crate) struct NoRegion;
 
-/// The keys that a scan visits.
-#[derive(Clone, Copy)]
+/// The key-values in a range, as of one moment.
 pub(crate) struct Scan<'a> {
-    pub(crate) start: Option<&'a [u8]>,
-    pub(crate) end: Option<&'a [u8]>,
-    pub(crate) is_reverse: bool,
+    range: (Bound<&'a [u8]>, Bound<&'a [u8]>),
+    head: Vec<u8>,
+    map: Arc<Map>,
 }
 
 impl Region {
-    /// A region with the entries that its group has, and with this head.
-    pub(crate) fn new(id: u64, key: u64, log: Log, head: &[u8]) -> Self {
-        let reader = log.reader();
-        let indexes = reader.first_log_index()..reader.next_log_index();
-        let entries_len = indexes.is_empty().then_some(0);
-        let view = RwLock::new(View { indexes, entries_len, head: head.into(), ..View::default() });
-        let writer = Mutex::new(WriterState { companion: None, log: Some(log) });
-        Self { id, key, reader, view, appending_from: AtomicU64::new(u64::MAX), writer }
-    }
-
-    pub(crate) fn view(&self) -> RwLockReadGuard<'_, View> {
-        self.view.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn view_mut(&self) -> RwLockWriteGuard<'_, View> {
-        self.view.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn lock(&self) -> MutexGuard<'_, WriterState> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether the region's own group or its companion stores nothing.
-    pub(crate) fn has_unused_group(&self, state: &WriterState) -> bool {
-        !self.view().exists() || state.companion.as_ref().is_some_and(|it| it.is_unused())
-    }
-
-    /// Waits until the view shows that a concurrent write has removed some of these entries. The log
-    /// shows that a moment earlier, and a reader that has seen it must not get the older range.
-    pub(crate) fn await_removal(&self, indexes: Range<u64>) {
-        let covers = |all: &Range<u64>| all.start <= indexes.start && indexes.end <= all.end;
-        // Waiting for the lock could mean waiting for the disk, during the next write.
-        while covers(&self.view().indexes)
-            && !covers(&(self.reader.first_log_index()..self.reader.next_log_index()))
-            && matches!(self.writer.try_lock(), Err(TryLockError::WouldBlock))
-        {
-            thread::yield_now();
-        }
-    }
-
-    /// Sets [`Self::appending_from`]. The caller holds the writer lock.
-    pub(crate) fn announce_append(&self, first_index: u64) {
-        self.appending_from.store(first_index, atomic::Ordering::Release);
-    }
-
-    /// Waits until entries before `end` that were just read from the log may be returned.
-    pub(crate) fn await_entries(&self, end: u64, syncs: &Syncs) -> Result<()> {
-        if self.appending_from.load(atomic::Ordering::Acquire) < end {
-            drop(self.lock());
-        }
-        let pending = self.view().pending;
-        syncs.wait(pending.filter(|pending| pending.first_index < end))
-    }
-
-    /// Waits until the absence of entries that were just looked for may be returned.
-    pub(crate) fn await_absence(&self, syncs: &Syncs) -> Result<()> {
-        let pending = self.view().pending;
-        syncs.wait(pending)
-    }
-
-    /// Returns the value of a key, and the batches that it depends on.
-    pub(crate) fn get(&self, key: &[u8]) -> (Option<Vec<u8>>, Option<Pending>) {
-        let view = self.view();
-        let in_head = records_of(&view.head).find(|record| record.key == key);
-        let record = in_head.or_else(|| Some(view.map.as_ref()?.get(key)?.record()));
-        (record.and_then(|record| record.value).map(<[u8]>::to_vec), view.pending)
-    }
-
-    /// Calls `each` for the key-values as of one moment, until it returns false.
-    pub(crate) fn scan(
-        &self,
-        scan: Scan<'_>,
-        syncs: &Syncs,
-        each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<()> {
-        if scan.start.zip(scan.end).is_some_and(|(start, end)| start >= end) {
-            return Ok(());
-        }
-        let start = scan.start.map_or(Bound::Unbounded, Bound::Included);
-        let end = scan.end.map_or(Bound::Unbounded, Bound::Excluded);
-        let view = self.view();
-        let head = view.head.clone();
-        let map = view.map.as_ref().map(|map| {
-            let puts = map.range::<[u8], _>((start, end));
-            let is_long = puts.clone().nth(COPIED_PUTS_MAX).is_some();
-            if is_long { Arc::clone(map) } else { Arc::new(puts.cloned().collect()) }
-        });
-        let pending = view.pending;
-        drop(view);
-        syncs.wait(pending)?;
-        let is_inside = |record: &Record<'_>| {
-            scan.start.is_none_or(|start| record.key >= start)
-                && scan.end.is_none_or(|end| record.key < end)
+    /// Returns `None` for the group of a companion.
+    pub(crate) fn of(group: Group) -> Option<Self> {
+        let id = match group.attachment().get() {
+            Some(attachment) => attachment.downcast_ref::<Attachment>()?.id,
+            None => group.key(),
         };
-        let newer: Vec<_> = records_of(&head).filter(is_inside).collect();
-        let older = map.iter().flat_map(|map| map.range::<[u8], _>((start, end)));
-        let older = older.map(|put| put.record());
-        if scan.is_reverse {
-            merge(newer.into_iter().rev(), older.rev(), Ordering::Greater, each);
-        } else {
-            merge(newer.into_iter(), older, Ordering::Less, each);
-        }
-        Ok(())
+        Some(Self { id, group })
     }
-}
 
-impl View {
+    /// Returns `None` if the region has no attachment, and so no companion.
+    pub(crate) fn companion(&self) -> Option<RwLockReadGuard<'_, Option<Companion>>> {
+        let attachment: &Attachment = self.group.attachment().get()?.downcast_ref()?;
+        Some(attachment.companion.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Gives the region an attachment if it has none. The caller holds the group's lock.
+    pub(crate) fn companion_mut(&self) -> RwLockWriteGuard<'_, Option<Companion>> {
+        let new = || Box::new(Attachment { id: self.id, companion: RwLock::default() }) as _;
+        let attachment = self.group.attachment().get_or_init(new).downcast_ref::<Attachment>();
+        let companion = &attachment.expect("a region is no companion").companion;
+        companion.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a property of the companion, if there is one.
+    pub(crate) fn with_companion<T>(&self, get: impl FnOnce(&Companion) -> T) -> Option<T> {
+        self.companion()?.as_ref().map(get)
+    }
+
     pub(crate) fn exists(&self) -> bool {
-        !self.head.is_empty()
+        !head_of(&self.group.state()).is_empty()
     }
 
     /// Whether the region exists, but has neither entries nor keys.
     pub(crate) fn is_empty(&self) -> bool {
-        self.exists()
-            && self.indexes.is_empty()
-            && self.map.as_ref().is_none_or(|map| map.is_empty())
-            && records_of(&self.head).all(|record| record.value.is_none())
+        self.group.state().indexes().is_empty()
+            && self.read(|head, map| {
+                let has_puts = records_of(head).any(|record| record.value.is_some());
+                !head.is_empty() && !has_puts && map.is_none_or(|map| map.is_empty())
+            })
     }
+
+    /// Calls `read` with the head and the puts of the companion, as of one moment. A key of the head
+    /// overrides the same one there.
+    fn read<T>(&self, read: impl FnOnce(&[u8], Option<&Arc<Map>>) -> T) -> T {
+        loop {
+            let guard = self.companion();
+            let state = self.group.state();
+            let companion = guard.as_ref().and_then(|guard| guard.as_ref());
+            // The log shows a batch in the companion first, then in the region, and the writer updates
+            // the map last. No I/O lies between these steps, unlike before it gets the lock again.
+            let is_current = match companion {
+                Some(it) => it.seq == it.group.seq() || self.group.try_lock().is_some(),
+                None => guard.is_some() || self.group.attachment().get().is_none(),
+            };
+            if is_current {
+                return read(&head_of(&state), companion.map(|it| &it.map));
+            }
+            drop((state, guard));
+            thread::yield_now();
+        }
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.read(|head, map| {
+            let in_head = records_of(head).find(|record| record.key == key);
+            in_head.or_else(|| Some(map?.get(key)?.record()))?.value.map(<[u8]>::to_vec)
+        })
+    }
+
+    /// Returns the key-values from `start` up to but excluding `end`, which must not precede that.
+    pub(crate) fn scan<'a>(&self, start: Option<&'a [u8]>, end: Option<&'a [u8]>) -> Scan<'a> {
+        let start = start.map_or(Bound::Unbounded, Bound::Included);
+        let range = (start, end.map_or(Bound::Unbounded, Bound::Excluded));
+        self.read(|head, map| {
+            let map = map.map(|map| {
+                let puts = map.range::<[u8], _>(range);
+                let is_long = puts.clone().nth(COPIED_PUTS_MAX).is_some();
+                if is_long { Arc::clone(map) } else { Arc::new(puts.cloned().collect()) }
+            });
+            Scan { range, head: head.to_vec(), map: map.unwrap_or_default() }
+        })
+    }
+}
+
+impl Scan<'_> {
+    /// Calls `each` for the key-values, until it returns false.
+    pub(crate) fn visit(&self, is_reverse: bool, each: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
+        let is_inside = |it: &Record<'_>| RangeBounds::<[u8]>::contains(&self.range, it.key);
+        let newer: Vec<_> = records_of(&self.head).filter(is_inside).collect();
+        let older = self.map.range::<[u8], _>(self.range).map(|put| put.record());
+        if is_reverse {
+            merge(newer.into_iter().rev(), older.rev(), Ordering::Greater, each);
+        } else {
+            merge(newer.into_iter(), older, Ordering::Less, each);
+        }
+    }
+}
+
+/// The encoded head of a group.
+pub(crate) fn head_of<'a>(state: &'a GroupState<'_>) -> Cow<'a, [u8]> {
+    join_head(|slot| state.meta(slot))
 }
 
 /// The records of a head that was validated at the open, or built since.
@@ -217,6 +171,7 @@ fn merge<'a>(
                 return;
             }
         }
+        older.next_if(|other| other.key == record.key);
         if !visit(record) {
             return;
         }

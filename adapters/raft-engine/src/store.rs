@@ -1,31 +1,36 @@
-//! The open log and its regions: finds them, creates their groups and removes unused ones.
+//! The open log: finds the groups of regions, creates them and removes unused ones.
 //!
 //! Applications own all 64 bits of a region id, so a companion gets a random key. If a region later
 //! has that number as its id, its group gets a random key too, and its head records the id.
 //!
 //! `Command::Clean` only empties a group. A crash can keep a removal although it loses earlier
 //! writes, so groups are removed later, once their emptiness is durable.
+//!
+//! INVARIANT (lock order): regions in ascending order of their ids, then `creating`. The other locks
+//! are held only briefly.
 
 use std::{
     collections::{HashMap, HashSet},
     hash::{BuildHasher, RandomState},
-    ops::Range,
+    mem,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
-use hardlog::{Batch, GroupWriter, Groups, Log, Syncer, Ticket, internal::prefetch_shared};
+use hardlog::{
+    Groups,
+    internal::{Group, Space, lock_unpoisoned as lock},
+};
 use smallvec::SmallVec;
 
 use crate::{
     Config, Error, RecoveryMode, Result,
     companion::Companion,
-    empty::EmptyRegions,
     garbage::GarbageIndex,
-    pending::{Pending, Syncs},
-    region::{Region, WriterState},
+    pending::Syncs,
+    region::{NoRegion, Region},
 };
 
 /// The groups that store nothing are removed once there are this many, because that takes two syncs.
@@ -34,200 +39,129 @@ pub(crate) const UNUSED_GROUPS_MAX: usize = 1024;
 const GROUPS_PER_BATCH_MAX: usize = 10_000;
 
 /// A list with an element for each region or item of a batch. A small batch needs no allocation.
-pub(crate) type ShortList<T> = SmallVec<T, 8>;
-
-pub(crate) type Table = HashMap<u64, Arc<Region>, foldhash::fast::RandomState>;
+pub(crate) type ShortList<T> = SmallVec<T, 2>;
 
 pub(crate) struct Store {
     pub(crate) groups: Groups,
-    writer: GroupWriter,
-    pub(crate) syncer: Syncer,
     pub(crate) syncs: Syncs,
-    /// The regions that have a group, by id.
-    table: RwLock<Table>,
-    /// Held while groups are created or removed.
-    keys: Mutex<Keys>,
-    /// About how many groups have become unused since the last removal.
-    unused_count: AtomicUsize,
-    /// Whether a write has found the disk full since the companions were last cleaned for that.
-    needs_space: AtomicBool,
-    /// Whether a batch was written since a refused write last waited for reclamation.
-    has_written: AtomicBool,
+    pub(crate) garbage: GarbageIndex,
+    /// The keys of the regions that have an attachment, by id.
+    attached: Mutex<HashMap<u64, u64>>,
+    creating: Mutex<()>,
     /// Whether creations may share a marker. A kill can then look like an incomplete write.
     shares_markers: bool,
-    pub(crate) garbage: GarbageIndex,
-    pub(crate) empty: EmptyRegions,
-}
-
-/// The disk space that a write may use.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Space {
-    Free,
-    /// Without waiting for reclamation, which would visit all regions before each compaction.
-    FreeNow,
-    /// On a full disk also the log's reserve for rewrites, because the write frees space.
-    Borrowed,
-}
-
-/// The groups whose keys are not the ids of regions in the table.
-#[derive(Default)]
-pub(crate) struct Keys {
-    /// The groups with random keys, each with the id of its region.
-    pub(crate) hidden: HashMap<u64, u64>,
-    /// The empty groups that no region uses.
-    pub(crate) spare: HashSet<u64>,
+    /// The groups that may store nothing, or have such a companion, and how many of them are new.
+    unused: Mutex<HashSet<u64>>,
+    unused_count: AtomicUsize,
+    /// At least the number of regions that have neither entries nor keys.
+    pub(crate) empty_count: AtomicUsize,
+    /// The regions that were evicted and not cleaned since; see `purge`. They may have a group again.
+    pub(crate) evicted: Mutex<HashSet<u64>>,
+    /// Whether a write has found the disk full since the companions were last cleaned for that.
+    pub(crate) needs_space: AtomicBool,
+    /// Whether a batch was written since a refused write last waited for reclamation.
+    pub(crate) has_written: AtomicBool,
 }
 
 impl Store {
-    pub(crate) fn new(groups: Groups, table: Table, keys: Keys, config: &Config) -> Self {
-        let garbage = GarbageIndex::new(config.garbage_len_max());
-        for region in keys.hidden.values().filter_map(|id| table.get(id)) {
-            if let Some(companion) = &mut region.lock().companion {
-                garbage.record(region.id, companion.state.totals, &mut companion.rank);
-            }
-        }
-        let writer = groups.writer();
+    /// `blank` has the keys of the groups that store nothing.
+    pub(crate) fn new(groups: Groups, blank: HashSet<u64>, config: &Config) -> Self {
         Self {
+            syncs: Syncs::new(groups.writer().syncer()),
             groups,
-            syncer: writer.syncer(),
-            syncs: Syncs::new(writer.syncer()),
-            writer,
-            table: RwLock::new(table),
-            unused_count: AtomicUsize::new(keys.spare.len()),
-            garbage,
-            keys: Mutex::new(keys),
+            garbage: GarbageIndex::new(config.garbage_len_max()),
+            attached: Mutex::default(),
+            creating: Mutex::default(),
+            shares_markers: config.recovery_mode != RecoveryMode::AbsoluteConsistency,
+            unused_count: AtomicUsize::new(blank.len()),
+            unused: Mutex::new(blank),
+            empty_count: AtomicUsize::new(UNUSED_GROUPS_MAX),
+            evicted: Mutex::default(),
             needs_space: AtomicBool::new(false),
             has_written: AtomicBool::new(true),
-            shares_markers: config.recovery_mode != RecoveryMode::AbsoluteConsistency,
-            empty: EmptyRegions::new(),
         }
     }
 
-    pub(crate) fn table(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    /// Gives a region its attachment, which it needs for a companion or for a random key.
+    pub(crate) fn attach(&self, region: &Region, mut companion: Option<Companion>) {
+        if let Some(companion) = &mut companion {
+            companion.group.attachment().get_or_init(|| Box::new(NoRegion));
+            companion.record_write(region.id, &self.garbage);
+        }
+        *region.companion_mut() = companion;
+        lock(&self.attached).insert(region.id, region.group.key());
     }
 
-    pub(crate) fn find(&self, id: u64) -> Option<Arc<Region>> {
-        self.table().get(&id).cloned()
+    pub(crate) fn find(&self, id: u64) -> Option<Region> {
+        let at = |key| Region::of(self.groups.group(key)?).filter(|region| region.id == id);
+        at(id).or_else(|| lock(&self.attached).get(&id).copied().and_then(at))
     }
 
-    /// The indexes of a region's entries, and the batches that they depend on.
-    pub(crate) fn indexes(&self, id: u64) -> (Range<u64>, Option<Pending>) {
-        let table = self.table();
-        let Some(region) = table.get(&id) else { return (0..0, None) };
-        let view = region.view();
-        (if view.exists() { view.indexes.clone() } else { 0..0 }, view.pending)
-    }
-
-    /// The ids of up to `count_max` regions that exist and have a group, for a reader.
-    pub(crate) fn existing(&self, count_max: usize) -> Result<Vec<u64>> {
-        let mut latest: Option<Pending> = None;
-        let exists = |region: &&Arc<Region>| {
-            let view = region.view();
-            latest = latest.into_iter().chain(view.pending).max_by_key(|pending| pending.ticket);
-            view.exists()
-        };
-        let ids = self.table().values().filter(exists).take(count_max).map(|it| it.id).collect();
-        self.syncs.wait(latest)?;
-        Ok(ids)
-    }
-
-    /// Copies the table, so that a long task does not block the creation of regions.
-    pub(crate) fn regions(&self) -> Vec<Arc<Region>> {
-        self.table().values().cloned().collect()
+    /// All regions that have a group.
+    pub(crate) fn regions(&self) -> impl Iterator<Item = Region> {
+        self.groups.all().into_iter().filter_map(Region::of)
     }
 
     /// The regions that may have a companion.
-    pub(crate) fn companion_owners(&self) -> Vec<Arc<Region>> {
-        self.keys().hidden.values().filter_map(|&id| self.find(id)).collect()
+    pub(crate) fn companion_owners(&self) -> impl Iterator<Item = Region> {
+        let ids: Vec<_> = lock(&self.attached).keys().copied().collect();
+        ids.into_iter().filter_map(|id| self.find(id))
     }
 
-    /// Writes a batch of the log, without a sync.
-    pub(crate) fn write<'a>(
-        &self,
-        parts: ShortList<(&'a mut Log, &'a Batch)>,
-        space: Space,
-    ) -> Result<Ticket> {
-        let written = match space {
-            Space::Free => self.groups.write(parts),
-            Space::FreeNow => self.groups.write_unless_full(parts),
-            Space::Borrowed => self.groups.write_to_reclaim(parts),
-        };
-        if written.is_ok() && !self.has_written.load(Ordering::Relaxed) {
-            self.has_written.store(true, Ordering::Relaxed);
-        }
-        written.map_err(Error::from_log)
-    }
-
-    /// Returns whether a batch was written since the last call. If not, there is no new garbage.
-    pub(crate) fn take_has_written(&self) -> bool {
-        self.has_written.swap(false, Ordering::Relaxed)
-    }
-
-    pub(crate) fn record_full_disk(&self) {
-        self.needs_space.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether [`Self::record_full_disk`] was called since the last call.
-    pub(crate) fn take_needs_space(&self) -> bool {
-        self.needs_space.load(Ordering::Relaxed) && self.needs_space.swap(false, Ordering::Relaxed)
-    }
-
-    /// Returns the regions with these distinct ids, and creates the groups that are missing, in the
-    /// space that `space` returns.
+    /// Replaces `found` with the regions that have these distinct ids. It creates the missing groups in
+    /// the space that `space` returns.
     pub(crate) fn find_or_create(
         &self,
-        ids: impl ExactSizeIterator<Item = u64> + Clone,
+        ids: &[u64],
         space: impl Fn() -> Space,
-    ) -> Result<ShortList<Arc<Region>>> {
-        loop {
-            let table = self.table();
-            let mut found = ShortList::with_capacity(ids.len());
-            found.extend(ids.clone().map_while(|id| table.get(&id)));
-            if found.len() == ids.len() {
-                found.iter().copied().for_each(prefetch_shared);
-                return Ok(found.into_iter().map(Arc::clone).collect());
+        found: &mut ShortList<Region>,
+    ) -> Result<()> {
+        found.clear();
+        found.reserve(ids.len());
+        self.groups.for_each_group(ids, |group| {
+            Region::of(group).into_iter().for_each(|region| found.push(region));
+        });
+        while !found.iter().map(|region| &region.id).eq(ids) {
+            found.clear();
+            found.extend(ids.iter().filter_map(|id| self.find(*id)));
+            if found.len() < ids.len() {
+                self.create_regions(ids, space())?;
             }
-            drop(found);
-            drop(table);
-            let mut keys = self.keys();
-            let missing: Vec<u64> = ids.clone().filter(|&id| self.find(id).is_none()).collect();
-            for ids in missing.chunks(GROUPS_PER_BATCH_MAX) {
-                self.create_regions(&mut keys, ids, space())?;
-            }
-        }
-    }
-
-    fn create_regions(&self, keys: &mut Keys, ids: &[u64], space: Space) -> Result<()> {
-        let is_new = |id: &u64| !self.has_group(*id);
-        self.add_groups(ids.iter().copied().filter(is_new), space)?;
-        for &id in ids {
-            keys.spare.remove(&id);
-            let key =
-                if keys.hidden.contains_key(&id) { self.add_hidden(keys, id, space)? } else { id };
-            let region = Region::new(id, key, self.log(key)?, &[]);
-            self.table_mut().insert(id, Arc::new(region));
         }
         Ok(())
     }
 
-    pub(crate) fn create_companion(&self, owner: u64, space: Space) -> Result<Companion> {
-        let key = self.add_hidden(&mut self.keys(), owner, space)?;
-        Ok(Companion::empty(key, self.log(key)?))
+    fn create_regions(&self, ids: &[u64], space: Space) -> Result<()> {
+        let _creating = lock(&self.creating);
+        let missing = ids.iter().copied().filter(|id| self.find(*id).is_none());
+        let (free, taken): (Vec<_>, _) = missing.partition(|id| self.groups.group(*id).is_none());
+        free.chunks(GROUPS_PER_BATCH_MAX).try_for_each(|keys| self.add_groups(keys, space))?;
+        for id in taken {
+            self.attach(&Region { id, group: self.add_hidden(space)? }, None);
+        }
+        Ok(())
+    }
+
+    /// Gives a locked region a companion that stores nothing.
+    pub(crate) fn create_companion(&self, region: &Region, space: Space) -> Result<()> {
+        let _creating = lock(&self.creating);
+        self.attach(region, Some(Companion::empty(self.add_hidden(space)?)));
+        Ok(())
     }
 
     /// Creates a group with a random key. No replica has that key, so no repair can give this node
     /// the key-values of another one.
-    fn add_hidden(&self, keys: &mut Keys, owner: u64, space: Space) -> Result<u64> {
+    fn add_hidden(&self, space: Space) -> Result<Group> {
         let random = RandomState::new();
-        let mut candidates = (0u64..).map(|attempt| random.hash_one((owner, attempt)));
-        let key = candidates.find(|key| !self.has_group(*key)).expect("most keys are free");
-        self.add_groups([key], space)?;
-        keys.hidden.insert(key, owner);
-        Ok(key)
+        let mut candidates = (0u64..).map(|attempt| random.hash_one(attempt));
+        let key = candidates.find(|key| self.groups.group(*key).is_none());
+        let key = key.expect("most keys are free");
+        self.add_groups(&[key], space)?;
+        Ok(self.groups.group(key).expect("only a group that was used is removed"))
     }
 
-    fn add_groups(&self, keys: impl IntoIterator<Item = u64>, space: Space) -> Result<()> {
+    fn add_groups(&self, keys: &[u64], space: Space) -> Result<()> {
+        let keys = keys.iter().copied();
         // DURABILITY: no sync. That of the first write to a group covers its creation.
         let added = match space {
             Space::Free | Space::FreeNow if self.shares_markers => self.groups.add_unmarked(keys),
@@ -237,83 +171,75 @@ impl Store {
         added.map_err(Error::from_log)
     }
 
-    pub(crate) fn count_unused(&self, count: usize) {
-        if count > 0 {
-            self.unused_count.fetch_add(count, Ordering::Relaxed);
+    /// Notes a locked region that a write has left empty, or with a group that stores nothing.
+    pub(crate) fn review(&self, region: &Region) {
+        if !region.exists() || region.with_companion(Companion::is_unused) == Some(true) {
+            let is_new = lock(&self.unused).insert(region.group.key());
+            self.unused_count.fetch_add(is_new.into(), Relaxed);
         }
+        self.empty_count.fetch_add(region.is_empty().into(), Relaxed);
     }
 
-    /// Removes the unused groups if there are at least `count_min`. A failure is only logged,
-    /// because such groups cost nothing but space.
+    /// Removes the unused groups if at least `count_min` are new. A failure is only logged, because
+    /// such groups cost nothing but space.
     pub(crate) fn remove_unused(&self, count_min: usize) {
-        if self.unused_count.load(Ordering::Relaxed) < count_min {
+        if self.unused_count.load(Relaxed) < count_min {
             return;
         }
-        let mut keys = self.keys();
-        self.unused_count.store(0, Ordering::Relaxed);
-        for region in self.regions() {
-            // A writer locks its region before `keys`, and counts the region again if it is unused.
-            if let Ok(mut state) = region.writer.try_lock() {
-                self.release_unused(&mut keys, &region, &mut state);
+        self.unused_count.store(0, Relaxed);
+        let keys = mem::take(&mut *lock(&self.unused));
+        let mut groups: Vec<_> =
+            keys.into_iter().filter_map(|key| self.groups.group(key)).collect();
+        let detach = |group: &Group| {
+            let _lock = group.try_lock()?;
+            let region = Region::of(group.clone())?;
+            region.with_companion(Companion::is_unused).filter(|is_unused| *is_unused)?;
+            region.companion_mut().take().map(|companion| companion.group)
+        };
+        groups.extend(groups.iter().filter_map(detach).collect::<Vec<_>>());
+        for groups in groups.chunks(GROUPS_PER_BATCH_MAX) {
+            if let Err(error) = self.remove_blank(groups) {
+                groups.iter().for_each(|group| self.retry_removal(group));
+                tracing::warn!(%error, "failed to remove the groups of cleaned regions; will retry");
             }
         }
-        if let Err(error) = self.remove_spare(&mut keys) {
-            self.count_unused(1);
-            tracing::warn!(%error, "failed to remove the groups of cleaned regions; will retry");
-        }
     }
 
-    /// Makes the unused groups of a region spare.
-    fn release_unused(&self, keys: &mut Keys, region: &Region, state: &mut WriterState) {
-        let mut release = |key| {
-            keys.hidden.remove(&key);
-            keys.spare.insert(key);
-        };
-        if let Some(companion) = state.companion.take_if(|companion| companion.is_unused()) {
-            release(companion.key);
+    fn remove_blank(&self, groups: &[Group]) -> hardlog::Result<()> {
+        let (mut locks, mut ids) = (Vec::new(), Vec::new());
+        for group in groups {
+            let (lock, region) = (group.try_lock(), Region::of(group.clone()));
+            match &region {
+                _ if lock.is_none() => self.retry_removal(group),
+                Some(it) if it.with_companion(Companion::is_unused) == Some(true) => {
+                    self.retry_removal(group);
+                }
+                Some(it) if it.exists() => {}
+                _ => {
+                    locks.extend(lock);
+                    ids.extend(region.map(|region| region.id));
+                }
+            }
         }
-        if region.view().exists() {
-            return;
+        if !locks.is_empty() {
+            // DURABILITY: otherwise a crash could keep the removal and lose the batch that emptied the
+            // groups, with its changes to other regions. No reader could wait for that batch either.
+            self.syncs.syncer.sync()?;
+            self.groups.remove_locked(locks)?;
         }
-        if self.syncs.unfinished(region.view().pending).is_some() {
-            // Readers must still find the region, to wait for the batch that has cleaned it.
-            return self.count_unused(1);
+        let mut attached = lock(&self.attached);
+        for id in ids {
+            // A writer may have created the region again.
+            if attached.get(&id).is_some_and(|key| self.groups.group(*key).is_none()) {
+                attached.remove(&id);
+            }
         }
-        release(region.key);
-        state.log = None;
-        self.table_mut().remove(&region.id);
-    }
-
-    fn remove_spare(&self, keys: &mut Keys) -> hardlog::Result<()> {
-        keys.spare.retain(|&key| self.has_group(key));
-        if keys.spare.is_empty() {
-            return Ok(());
-        }
-        // DURABILITY: otherwise a crash could keep the removal and lose the batch that emptied the
-        // groups, with its changes to other regions.
-        self.syncer.sync()?;
-        let spare: Vec<u64> = keys.spare.iter().copied().collect();
-        for chunk in spare.chunks(GROUPS_PER_BATCH_MAX) {
-            self.groups.remove_all(chunk.iter().copied())?;
-        }
-        keys.spare.clear();
         Ok(())
     }
 
-    /// Asks the log, because a creation or removal that has failed may still have taken effect.
-    fn has_group(&self, key: u64) -> bool {
-        !matches!(self.writer.reader(key), Err(hardlog::Error::Group { .. }))
-    }
-
-    fn log(&self, key: u64) -> Result<Log> {
-        self.groups.get(key).map_err(Error::from_log)
-    }
-
-    fn table_mut(&self) -> RwLockWriteGuard<'_, Table> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn keys(&self) -> MutexGuard<'_, Keys> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Leaves a group to the next purge.
+    fn retry_removal(&self, group: &Group) {
+        lock(&self.unused).insert(group.key());
+        self.unused_count.fetch_max(1, Relaxed);
     }
 }

@@ -6,13 +6,13 @@
 
 use std::{
     ops::{Deref, DerefMut},
-    sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError, TryLockResult},
+    sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard},
 };
 
 use super::Writer;
 use crate::{
     error::{Error, Result},
-    fs::lock_unpoisoned as lock,
+    fs::{if_free, lock_unpoisoned as lock},
 };
 
 #[derive(Debug)]
@@ -72,14 +72,5 @@ impl Deref for SlowWriter<'_> {
 impl DerefMut for SlowWriter<'_> {
     fn deref_mut(&mut self) -> &mut Writer {
         &mut self.writer
-    }
-}
-
-/// The guard of a lock that was free, even if a thread has panicked while holding it.
-pub(crate) fn if_free<G>(attempt: TryLockResult<G>) -> Option<G> {
-    match attempt {
-        Ok(guard) => Some(guard),
-        Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
-        Err(TryLockError::WouldBlock) => None,
     }
 }

@@ -9,22 +9,17 @@
 //! TUNING: without this, `benches/performance DIR readys` is 3 to 4% slower with syncs, and 9%
 //! without them.
 
-use std::{ptr, sync::Arc};
+use std::ptr;
 
 /// The number of groups by which such a loop is ahead. Their work takes about as long as a miss.
-pub const PREFETCH_DISTANCE: usize = 4;
+pub(crate) const PREFETCH_DISTANCE: usize = 4;
 /// The size of a cache line.
 const LINE_LEN: usize = 64;
 /// The reference counts that precede the value of an `Arc`.
 const COUNTS_LEN: usize = 2 * size_of::<usize>();
 
-/// Starts to load a shared value and its reference counts.
-#[inline(always)]
-pub fn prefetch_shared<T>(shared: &Arc<T>) {
-    prefetch_shared_at(Arc::as_ptr(shared).addr(), size_of::<T>());
-}
-
-/// Like [`prefetch_shared`], for the first `len` bytes of a value that may no longer exist.
+/// Starts to load the reference counts and the first `len` bytes of a shared value, which may no longer
+/// exist.
 #[inline(always)]
 pub(crate) fn prefetch_shared_at(address: usize, len: usize) {
     prefetch_at(address.wrapping_sub(COUNTS_LEN), COUNTS_LEN + len);

@@ -43,7 +43,7 @@ use std::{
     any::Any,
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError},
     time::Duration,
 };
 
@@ -398,6 +398,15 @@ fn not_regular(what: &str) -> io::Error {
 /// failed assertion in a hook of the simulated disk, would cause another in every later drop.
 pub fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The guard of a lock that was free, even if a thread has panicked while holding it.
+pub(crate) fn if_free<G>(attempt: Result<G, TryLockError<G>>) -> Option<G> {
+    match attempt {
+        Ok(guard) => Some(guard),
+        Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+        Err(TryLockError::WouldBlock) => None,
+    }
 }
 
 /// Repeats `read` until `buf` is full or a read returns nothing.

@@ -1,9 +1,11 @@
 //! The logs of many Raft groups in one directory, with one sequence of batches and shared syncs.
 //!
 //! Each group's handle is an ordinary [`Log`] on the shared `engine`. `table` finds a group by its
-//! key, and `writer` writes to groups whose handles the application does not hold.
+//! key, and `writer` writes to groups whose handles the application does not hold. `record` is the
+//! same for adapters.
 
 pub(crate) mod batch;
+pub(crate) mod record;
 mod replay;
 mod table;
 pub(crate) mod writer;
@@ -15,7 +17,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use self::{table::GroupTable, writer::GroupWriter};
+use self::{record::GroupLock, table::GroupTable, writer::GroupWriter};
 use super::{Log, Ticket, checked, engine::Engine, open_or_create};
 use crate::{
     batch::{
@@ -326,21 +328,29 @@ impl Groups {
         keys.sort_unstable();
         keys.dedup();
         let _changing = self.begin_change()?;
-        if keys.is_empty() {
+        let groups: Vec<_> = keys.iter().map(|&key| self.table.find(key)).collect::<Result<_>>()?;
+        let locks = groups.iter().map(|log| Ok(GroupLock { log, owner: log.lock_owner()? }));
+        self.remove_locked(locks.collect::<Result<_>>()?)
+    }
+
+    /// For adapters: like [`Groups::remove_all`], for groups that the caller has locked.
+    ///
+    /// # Errors
+    /// As [`Groups::remove_all`].
+    #[doc(hidden)]
+    pub fn remove_locked(&self, locks: Vec<GroupLock<'_>>) -> Result<()> {
+        if locks.is_empty() {
             return Ok(());
         }
-        let groups: Vec<_> = keys.iter().map(|&key| self.table.find(key)).collect::<Result<_>>()?;
-        // No other thread can write to the groups or get their handles during the removal.
-        let owners: Vec<_> = groups.iter().map(|log| log.lock_owner()).collect::<Result<_>>()?;
-        let logs: Vec<_> = groups.iter().collect();
+        let logs: Vec<_> = locks.iter().map(|lock| lock.log).collect();
         let removal = |log: &PublishedLog| GroupOps { is_destroyed: true, ..group_ops(log, &[]) };
         let parts: Vec<_> = logs.iter().map(|log| removal(log)).collect();
         let write = BatchWrite { logs: &logs, parts: &parts };
         let seq = self.engine.wal().write_groups(write, Wait::Yes)?;
         let mut by_key = self.table.by_key_mut();
-        for (key, mut owner) in keys.iter().zip(owners) {
-            by_key.remove(key);
-            *owner = None;
+        for mut lock in locks {
+            by_key.remove(&lock.log.key);
+            *lock.owner = None;
         }
         drop(by_key);
         self.wait(seq)
@@ -374,18 +384,6 @@ impl Groups {
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
         self.write_in(parts, Wal::write_to_reclaim)
-    }
-
-    /// For adapters: like [`Groups::write`], but leaves a pass on a full disk to the worker.
-    ///
-    /// # Errors
-    /// As [`Groups::write`].
-    #[doc(hidden)]
-    pub fn write_unless_full<'a>(
-        &self,
-        parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
-    ) -> Result<Ticket> {
-        self.write_in(parts, |wal, write| wal.write_groups(write, Wait::UnlessFull))
     }
 
     fn write_in<'a>(

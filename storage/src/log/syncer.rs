@@ -71,7 +71,8 @@ impl Syncer {
         self.wal.reserve(len, Wait::Yes)
     }
 
-    /// For adapters: about how many bytes the log keeps only because of `Options::space_budget`.
+    /// For adapters: about how many bytes the log keeps only because of `Options::space_budget` and
+    /// `Options::reuse_files`.
     ///
     /// # Errors
     /// `Poisoned` in a forked child.
@@ -79,7 +80,7 @@ impl Syncer {
     pub fn tolerated_len(&self) -> Result<u64> {
         self.wal.check_process()?;
         let writer = self.wal.writer();
-        Ok(writer.throttle.tolerated_len(&writer.stream))
+        Ok(writer.throttle.tolerated_len(&writer.stream) + writer.space.file_pool.disk_len())
     }
 
     /// The durable watermark.

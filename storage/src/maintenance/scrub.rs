@@ -32,9 +32,11 @@ use self::{
 };
 use crate::{
     batch::BadPayload,
-    core::{Core, lock::if_free},
+    core::Core,
     error::{Error, Evidence, Reason, Result},
-    fs::{Access, Dir, File, disk::is_unreadable, lock_unpoisoned as lock, paced::IO_STEP},
+    fs::{
+        Access, Dir, File, disk::is_unreadable, if_free, lock_unpoisoned as lock, paced::IO_STEP,
+    },
     layout::segment_name,
     metrics,
     options::ReadMode,

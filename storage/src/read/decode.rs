@@ -48,7 +48,7 @@ impl PublishedLog {
 
     /// Returns the value of the slot `key`, or `None` if its envelope is invalid. An open refuses
     /// a log with such a slot, so the slots of an open log always have a value.
-    pub(super) fn slot_value(&self, key: u64, slot: &Slot) -> Option<Bytes> {
+    pub(crate) fn slot_value(&self, key: u64, slot: &Slot) -> Option<Bytes> {
         match self.mode {
             Mode::Plain | Mode::Compressed => Some(slot.value.to_bytes()),
             Mode::Encrypted => slot.decode(&self.shared.codec, self.log_id, key).ok(),

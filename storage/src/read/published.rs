@@ -7,6 +7,7 @@
 //! older one can be advanced to that segment under its own lock, so a writer advances it first.
 
 use std::{
+    any::Any,
     collections::BTreeSet,
     fmt,
     path::PathBuf,
@@ -23,6 +24,7 @@ use crate::{
     entry::LogId,
     envelope::{Codec, Mode},
     error::{Error, GroupError, Result},
+    fs::if_free,
     group::{GroupEntry, Version},
     options::{OnDamage, Options},
     read::{
@@ -113,6 +115,8 @@ pub(crate) struct PublishedLog {
     owner: Mutex<Owner>,
     /// Set once the uncommitted entries that an open has found were searched for faulty ones.
     pub(crate) checked: OnceLock<()>,
+    /// See `Group::attachment`.
+    pub(crate) attachment: OnceLock<Box<dyn Any + Send + Sync>>,
     /// The mode of the codec. Reads treat a section of any other mode as corrupt.
     pub(crate) mode: Mode,
     /// The application's ID for the group. 0 for group 0.
@@ -144,6 +148,7 @@ impl PublishedLog {
             writer_position: AtomicUsize::new(0),
             owner: Mutex::new(Some(Weak::new())),
             checked: OnceLock::new(),
+            attachment: OnceLock::new(),
             faulty: FaultyEntries::default(),
         }
     }
@@ -160,6 +165,12 @@ impl PublishedLog {
             None => GroupError::Unknown,
         };
         Err(Error::Group { key: self.key, why })
+    }
+
+    /// Like [`Self::lock_owner`], but returns `None` instead of waiting or failing.
+    pub(crate) fn try_lock_owner(&self) -> Option<MutexGuard<'_, Owner>> {
+        let is_free = |handle: &Weak<()>| handle.strong_count() == 0;
+        if_free(self.owner.try_lock()).filter(|owner| owner.as_ref().is_some_and(is_free))
     }
 
     /// Returns the locations of previously read entries in sealed segments. Only group 0 caches them,

@@ -235,7 +235,7 @@ impl Writer {
 
 /// About how many bytes the entries of a log take. This may read index files.
 #[cold]
-fn live_len(log: &PublishedLog) -> u64 {
+pub(crate) fn live_len(log: &PublishedLog) -> u64 {
     let Version { state, index, .. } = &*log.version();
     let mut total = 0_u64;
     index

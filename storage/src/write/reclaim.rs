@@ -51,12 +51,11 @@ use crate::{
     batch::groups::GroupNumber,
     core::{
         Core,
-        lock::if_free,
         reserve::SpaceReserve,
         throttle::{Backlog, COST_FACTOR},
     },
     error::{Error, Result},
-    fs::{SyncPoint, lock_unpoisoned as lock},
+    fs::{SyncPoint, if_free, lock_unpoisoned as lock},
     group::SpaceClass,
     layout::SegmentId,
     maintenance::delete::{Deleter, old_snapshots::ALL_GROUPS},

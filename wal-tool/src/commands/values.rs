@@ -135,7 +135,7 @@ fn region_id(group: &GroupSummary) -> Option<u64> {
 }
 
 fn head_of(group: &GroupSummary) -> Vec<u8> {
-    join_head(|slot| group.log.slot(slot))
+    join_head(|slot| Some(Vec::from(group.log.slot(slot)?).into())).into_owned()
 }
 
 fn is_damaged(group: &GroupSummary) -> bool {

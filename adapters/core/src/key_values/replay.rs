@@ -11,7 +11,7 @@ use std::{
 
 use twox_hash::XxHash3_64;
 
-use super::{CompanionLink, Contents, Record, Records, Trailer};
+use super::{CompanionLink, Contents, Record, Records, Trailer, take_varint};
 
 /// About what the log adds to a record that has its own batch. If this were less, the log would find
 /// its directory too large first, and rewrite the obsolete records too.
@@ -23,34 +23,37 @@ pub type Map = BTreeSet<Put>;
 /// A put and its place in a companion. It compares like its key.
 #[derive(Clone, Debug)]
 pub struct Put {
-    /// The start of the key, padded with zeros. It decides most comparisons without a cache miss.
+    /// The first 15 bytes of the key, padded with zeros, and its length up to 16. They decide most
+    /// comparisons without a cache miss.
     prefix: [u64; 2],
     encoded: Arc<[u8]>,
-    key: Range<u32>,
+    /// Its term of [`Totals::digest`].
+    hash: u64,
     /// The index of its entry.
     pub index: u64,
 }
 
 impl Put {
-    /// Copies a valid record, whose key has `key_len` bytes.
+    /// Copies a valid record.
     #[must_use]
-    pub fn new(encoded: &[u8], key_len: usize, index: u64) -> Self {
-        let start = 1 + encoded.iter().take_while(|byte| **byte >= 0x80).count();
-        let mut prefix = [[0; 8]; 2];
-        let prefix_len = key_len.min(size_of_val(&prefix));
-        prefix.as_flattened_mut()[..prefix_len].copy_from_slice(&encoded[start..][..prefix_len]);
+    pub fn new(encoded: &[u8], index: u64) -> Self {
+        let key = key_of(encoded);
+        let mut prefix = [0; 16];
+        let prefix_len = key.len().min(15);
+        prefix[..prefix_len].copy_from_slice(&key[..prefix_len]);
+        prefix[15] = key.len().min(16).to_le_bytes()[0];
         #[expect(clippy::big_endian_bytes, reason = "the numbers must compare like the bytes")]
-        let prefix = [u64::from_be_bytes(prefix[0]), u64::from_be_bytes(prefix[1])];
-        // The log refuses a batch with a longer key.
-        let [start, end] = [start, start + key_len].map(|at| u32::try_from(at).unwrap_or(u32::MAX));
-        Self { prefix, encoded: encoded.into(), key: start..end, index }
+        let number = u128::from_be_bytes(prefix);
+        #[expect(clippy::cast_possible_truncation, reason = "these are its halves")]
+        let prefix = [(number >> 64) as u64, number as u64];
+        Self { prefix, encoded: encoded.into(), hash: XxHash3_64::oneshot(encoded), index }
     }
 
     /// Its key.
     #[must_use]
     #[inline]
     pub fn key(&self) -> &[u8] {
-        &self.encoded[self.key.start as usize..self.key.end as usize]
+        key_of(&self.encoded)
     }
 
     /// Its key and value.
@@ -62,9 +65,16 @@ impl Put {
 
     /// What it adds to [`Totals::len`].
     #[must_use]
+    #[inline]
     pub fn stored_len(&self) -> u64 {
         self.encoded.len() as u64 + ENTRY_OVERHEAD
     }
+}
+
+#[inline]
+fn key_of(mut encoded: &[u8]) -> &[u8] {
+    let len = take_varint(&mut encoded).and_then(|len| usize::try_from(len).ok());
+    &encoded[..len.expect("a record is validated before it is stored")]
 }
 
 impl Borrow<[u8]> for Put {
@@ -78,7 +88,10 @@ impl Ord for Put {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         let number = |[high, low]: [u64; 2]| u128::from(high) << 64 | u128::from(low);
-        number(self.prefix).cmp(&number(other.prefix)).then_with(|| self.key().cmp(other.key()))
+        match number(self.prefix).cmp(&number(other.prefix)) {
+            Ordering::Equal if self.prefix[1] & 0xff == 16 => self.key().cmp(other.key()),
+            order => order,
+        }
     }
 }
 
@@ -108,20 +121,21 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Accounts for an entry with this record, which may be a visible put.
-    pub fn add(&mut self, encoded: &[u8], is_visible: bool) {
-        let len = encoded.len() as u64 + ENTRY_OVERHEAD;
-        self.len += len;
-        if is_visible {
-            self.live_len += len;
-            self.digest = self.digest.wrapping_add(XxHash3_64::oneshot(encoded));
+    /// Accounts for an entry with this record, and for its put if that is visible.
+    #[inline]
+    pub fn add(&mut self, encoded: &[u8], visible: Option<&Put>) {
+        self.len += encoded.len() as u64 + ENTRY_OVERHEAD;
+        if let Some(put) = visible {
+            self.live_len += put.stored_len();
+            self.digest = self.digest.wrapping_add(put.hash);
         }
     }
 
     /// Accounts for a visible put that is replaced or deleted.
+    #[inline]
     pub fn hide(&mut self, put: &Put) {
         self.live_len -= put.stored_len();
-        self.digest = self.digest.wrapping_sub(XxHash3_64::oneshot(&put.encoded));
+        self.digest = self.digest.wrapping_sub(put.hash);
     }
 }
 
@@ -179,11 +193,12 @@ impl Replay {
             return self.skip(index, None);
         };
         let is_visible = record.value.is_some() && !self.overridden.contains(record.key);
-        let old = match is_visible {
-            true => self.map.replace(Put::new(encoded, record.key.len(), index)),
-            false => self.map.take(record.key),
+        let put = is_visible.then(|| Put::new(encoded, index));
+        self.totals.add(encoded, put.as_ref());
+        let old = match put {
+            Some(put) => self.map.replace(put),
+            None => self.map.take(record.key),
         };
-        self.totals.add(encoded, is_visible);
         old.iter().for_each(|old| self.totals.hide(old));
         self.crc_sum = self.crc_sum.filter(|_| trailer.is_none()).map(|sum| {
             let term = |encoded| (1 << 32) | u64::from(crc32fast::hash(encoded));

@@ -168,7 +168,7 @@ pub(super) fn for_each_entry(
     mut each: impl FnMut(u64, u64, &[u8]) -> Result<()>,
 ) -> Result<()> {
     let store = engine.store();
-    let ids: BTreeMap<_, _> = store.regions().iter().map(|it| (it.key, it.id)).collect();
+    let ids: BTreeMap<_, _> = store.regions().map(|it| (it.group.key(), it.id)).collect();
     for (key, entry) in store.groups.replay(ids.keys().map(|&key| (key, None))) {
         let entry = entry.map_err(Error::from_log)?;
         each(ids[&key], entry.index(), &entry.payload)?;

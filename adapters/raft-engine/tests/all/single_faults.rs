@@ -131,12 +131,14 @@ fn repaired_from(
     earlier.into_iter().for_each(|op| _ = model::write(&engine, &[op], true).unwrap());
     let before = model::Model::read(&engine);
     let appended = (from..=from.max(20)).map(|index| (index, "new leader".into()));
+    let lost_len = 1500 * lost.len() as u64;
     let replacing = [vec![(REGION, Op::Append(appended.collect()))], lost].concat();
     model::write(&engine, &replacing, true).unwrap();
     write(&engine, [put("state", 20, 9)]);
     later.into_iter().for_each(|op| _ = model::write(&engine, &[op], true).unwrap());
     Client::close(engine);
-    zero_and_repair(&disk, b"new leader", 150, 0);
+    // This reaches the sections of the batch, which precede the companion's records.
+    zero_and_repair(&disk, b"new leader", 150 + lost_len, 0);
     (disk, before)
 }
 

@@ -11,6 +11,7 @@ use std::{
 };
 
 use crate::{
+    batch::OneOrMany,
     error::{Error, GroupError, Result},
     log::engine::Engine,
     open,
@@ -32,7 +33,7 @@ impl GroupTable {
         Self { engine: Arc::clone(engine), by_key: RwLock::new(by_key.collect()) }
     }
 
-    fn by_key(&self) -> RwLockReadGuard<'_, ByKey> {
+    pub(super) fn by_key(&self) -> RwLockReadGuard<'_, ByKey> {
         self.by_key.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -49,16 +50,17 @@ impl GroupTable {
         &self,
         keys: impl Iterator<Item = u64>,
         count_max: usize,
-    ) -> Result<Vec<Arc<PublishedLog>>> {
+    ) -> Result<OneOrMany<Arc<PublishedLog>>> {
         let by_key = self.by_key();
         // Each pass starts the loads that the next one needs; see `cpu::prefetch`.
-        let mut found = Vec::with_capacity(count_max);
+        let mut found = OneOrMany::with_capacity(count_max);
         for key in keys {
             found.push(get(&by_key, key)?);
         }
         found.iter().for_each(|log| log.prefetch());
         found.iter().for_each(|log| log.prefetch_version());
-        let logs: Vec<_> = found.into_iter().map(Arc::clone).collect();
+        let mut logs = OneOrMany::with_capacity(found.len());
+        found.into_iter().for_each(|log| logs.push(Arc::clone(log)));
         drop(by_key);
         logs.iter().try_for_each(|log| self.check(log))?;
         Ok(logs)

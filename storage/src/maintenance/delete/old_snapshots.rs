@@ -13,9 +13,10 @@ use std::{
 use super::Deleter;
 use crate::{
     batch::{Op, SnapshotMark, groups::GroupNumber},
-    core::{Wait, Writer, lock::if_free},
+    core::{Wait, Writer},
     error::{Error, Result},
     failures::report,
+    fs::if_free,
     group::retention::ObsoleteSnapshots,
     read::published::PublishedLog,
 };

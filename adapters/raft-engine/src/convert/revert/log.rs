@@ -60,7 +60,7 @@ impl StoppedLog {
         phase: &'static str,
         mut each: impl FnMut(u64, u64, &[u8]) -> Result<()>,
     ) -> Result<()> {
-        let ranges = self.engine.store().regions().into_iter().map(|it| it.view().indexes.clone());
+        let ranges = self.engine.store().regions().map(|it| it.group.state().indexes());
         let mut progress = Progress::start(phase, ranges.map(|it| it.end - it.start).sum());
         for_each_entry(&self.engine, |region, index, entry| {
             progress.advance(1);
