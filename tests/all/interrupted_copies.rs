@@ -88,6 +88,7 @@ fn an_interrupted_recovery_is_rejected_or_complete() {
         Skip::File("0000", ".wal"),
         Skip::File("copy-", ""),
         Skip::Names(Dir::Quarantine, 0),
+        Skip::AllNames(Dir::Snapshots),
         Skip::Names(Dir::Root, 0),
     ]) {
         let missed = interrupt_recovery(&from, &wrap_fs(skip));
@@ -125,6 +126,12 @@ fn no_sync_of_a_repair_can_be_left_out() {
     let sample = SampleLog::with_another_snapshot().unwrap();
     let damage = bad_snapshot(&sample);
     interrupt(&sample, &damage, None, &wrap_fs(Skip::Nothing)).unwrap();
+    // The open that ends a repair syncs this directory too.
+    for skip in controls([Skip::AllNames(Dir::Snapshots)]) {
+        let missed = interrupt(&sample, &damage, None, &wrap_fs(skip));
+        println!("repair without {skip:?}: {missed:?}");
+        assert!(missed.is_err(), "no failure without {skip:?}");
+    }
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub enum Skip {
     File(&'static str, &'static str),
     /// The nth sync of this directory, counted from 0.
     Names(Dir, u64),
+    /// Every sync of this directory.
+    AllNames(Dir),
     /// Every sync.
     All,
 }
@@ -124,6 +126,7 @@ impl Intercepted {
                 (Call::SyncDir(dir), Skip::Names(of, nth)) if dir == of => {
                     dir_syncs.fetch_add(1, Ordering::Relaxed) == nth
                 }
+                (Call::SyncDir(dir), Skip::AllNames(of)) => dir == of,
                 (_, Skip::All) => true,
                 _ => false,
             };
