@@ -11,13 +11,13 @@ use std::{
 };
 
 use crc32fast::Hasher;
-use hardlog::snapshot::SnapshotWriter;
-use serde::de::DeserializeOwned;
+use hardlog::{EntryId, snapshot::SnapshotWriter};
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use super::{End, Opening, Row};
+use super::{End, Opening, Row, writer::push_entry};
 use crate::{
-    base::exit::Failure,
+    base::{exit::Failure, number},
     formats::decoded,
     report::json::{Base64, Crc},
 };
@@ -47,7 +47,7 @@ fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
         if buffer.is_empty() || is_after_cr && buffer[0] != b'\n' {
             return Ok(is_after_cr);
         }
-        let at = buffer.iter().position(|byte| matches!(byte, b'\n' | b'\r' | b'{' | b'}' | 0));
+        let at = find_special(buffer);
         let len = at.map_or(buffer.len(), |at| at + 1);
         if line.capacity() - line.len() < len {
             // Doubling would take the longest line to 1 GiB.
@@ -64,6 +64,16 @@ fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
             _ => {}
         }
     }
+}
+
+/// The position of the first byte that [`read_line`] has to look at.
+fn find_special(bytes: &[u8]) -> Option<usize> {
+    let is_special = |byte: &u8| matches!(byte, b'\n' | b'\r' | b'{' | b'}' | 0);
+    // Without an early exit, the compiler tests a whole chunk at once.
+    let is_plain =
+        |chunk: &&[u8; 32]| !chunk.iter().fold(false, |any, byte| any | is_special(byte));
+    let start = 32 * bytes.as_chunks().0.iter().take_while(is_plain).count();
+    bytes[start..].iter().position(is_special).map(|at| start + at)
 }
 
 /// Parses the lines of an export and maintains their checksum.
@@ -109,8 +119,33 @@ impl Lines<'_> {
 
     /// Like [`Self::row`], where an entry may follow.
     pub(crate) fn row_of_log(&mut self) -> Result<Row, Failure> {
-        let row = self.next(ENTRY_LINE_MAX)?;
+        let has_newline = self.read(ENTRY_LINE_MAX)?;
+        if let Some(entry) = self.plain_entry() {
+            return Ok(entry);
+        }
+        let row = self.value(has_newline)?;
         self.parse(row)
+    }
+
+    /// Parses the line if it is an entry without escapes or other keys. That needs no JSON value.
+    fn plain_entry(&mut self) -> Option<Row> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Line<'a> {
+            base64: &'a str,
+            index: u64,
+            row: &'a str,
+            tag: u64,
+            term: u64,
+        }
+        // serde would also take an array for the struct.
+        let object = Some(&self.line).filter(|line| line.starts_with(b"{"))?;
+        let Line { base64: text, index, row, tag, term } = serde_json::from_slice(object).ok()?;
+        let base64 = Base64(number::decode_base64(text).filter(|_| row == "entry")?);
+        self.line.clear();
+        let id = EntryId { index, term, tag };
+        push_entry(&mut self.line, id, |line| number::base64_into(line, &base64.0)).ok()?;
+        Some(Row::Entry { index, term, tag, base64 })
     }
 
     fn parse<T: DeserializeOwned>(&self, row: Value) -> Result<T, Failure> {
@@ -130,9 +165,15 @@ impl Lines<'_> {
     }
 
     fn next(&mut self, len_max: u64) -> Result<Value, Failure> {
+        let has_newline = self.read(len_max)?;
+        self.value(has_newline)
+    }
+
+    /// Reads the next line that is not blank, and returns whether it has an end.
+    fn read(&mut self, len_max: u64) -> Result<bool, Failure> {
         self.checksum.update(&self.line);
         self.bytes += self.line.len() as u64;
-        let has_newline = loop {
+        loop {
             self.line.clear();
             self.number += 1;
             let mut input = Read::take(&mut self.input, len_max + 1);
@@ -154,9 +195,13 @@ impl Lines<'_> {
                 self.line.drain(..UTF8_BOM.len());
             }
             if !self.line.is_empty() {
-                break has_newline;
+                return Ok(has_newline);
             }
-        };
+        }
+    }
+
+    /// Parses the line, and gives it the form that the checksum covers.
+    fn value(&mut self, has_newline: bool) -> Result<Value, Failure> {
         // One of the characters counted here precedes every nested JSON value, and none of them
         // occurs in base64. Their number is therefore an upper bound on the number of nested
         // values.

@@ -54,13 +54,7 @@ impl<'a> LineWriter<'a> {
 
     /// Writes a [`Row::Entry`]. This is the hot path, so it avoids building a JSON value.
     pub(crate) fn entry(&mut self, id: EntryId, payload: &[u8]) -> io::Result<()> {
-        self.line.extend_from_slice(b"{\"base64\":\"");
-        number::base64_into(&mut self.line, payload);
-        let (index, tag, term) = (id.index, id.tag, id.term);
-        writeln!(
-            self.line,
-            "\",\"index\":{index},\"row\":\"entry\",\"tag\":{tag},\"term\":{term}}}"
-        )?;
+        push_entry(&mut self.line, id, |line| number::base64_into(line, payload))?;
         self.flush_if_full(BUFFER)
     }
 
@@ -88,6 +82,17 @@ impl<'a> LineWriter<'a> {
         self.flush_if_full(0)?;
         self.to.flush()
     }
+}
+
+/// Appends the line of a [`Row::Entry`], whose payload `push_base64` appends.
+pub(super) fn push_entry(
+    line: &mut Vec<u8>,
+    EntryId { index, term, tag }: EntryId,
+    push_base64: impl FnOnce(&mut Vec<u8>),
+) -> io::Result<()> {
+    line.extend_from_slice(b"{\"base64\":\"");
+    push_base64(line);
+    writeln!(line, "\",\"index\":{index},\"row\":\"entry\",\"tag\":{tag},\"term\":{term}}}")
 }
 
 /// Reads the next part of a snapshot's payload. Returns `None` at its end.
