@@ -206,7 +206,7 @@ fn recycle_trimmed(core: &Core) -> Result<()> {
     if let Some(newest) = newest {
         // DURABILITY: the removal of the old names, before the files are overwritten.
         if !core.options.test_switches.omitted_sync.is(SyncPoint::LostName) {
-            core.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", core.fs.root(), e))?;
+            core.fs.sync_names(Dir::Root)?;
         }
         core.writer().space.file_pool.synced(newest);
     }

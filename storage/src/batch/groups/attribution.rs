@@ -15,7 +15,7 @@
 //! `assess` passes the State rows, batches and gaps that it reads to a [`GapAttribution`] in file
 //! order, across consecutive segments.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::{GroupNumber, changes::GroupChanges, seq_distance, summary::MarkerSummary};
 use crate::{batch::hard_state::GroupHardState, layout::SegmentId};
@@ -45,7 +45,7 @@ pub(crate) enum GapImpact {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GapAttribution {
     /// The sequence number of each live group's last write.
-    last_write: BTreeMap<GroupNumber, u64>,
+    last_write: HashMap<GroupNumber, u64, foldhash::fast::RandomState>,
     /// The groups that have a row in the latest State or were created after it.
     rows: BTreeSet<GroupNumber>,
     gaps: Vec<LostRange>,
@@ -133,13 +133,9 @@ impl GapAttribution {
                 }
                 // This is the group's first batch.
                 Some(_) if link == 0 => {}
-                Some(known) if seq_distance(seq, known) == link => {
-                    self.unaffected.insert(number);
-                }
+                Some(known) if seq_distance(seq, known) == link => self.mark_unaffected(number),
                 Some(known) => self.mark_affected(number, known),
-                None if group.created.is_some() => {
-                    self.unaffected.insert(number);
-                }
+                None if group.created.is_some() => self.mark_unaffected(number),
                 // The group was destroyed, or its Create is lost and the next marker will name it.
                 None => continue,
             }
@@ -159,7 +155,7 @@ impl GapAttribution {
             }
             match self.last_write.get(&number).copied() {
                 Some(known) if seq_distance(seq, known) == distance => {
-                    self.unaffected.insert(number);
+                    self.mark_unaffected(number);
                     continue;
                 }
                 Some(known) => self.mark_affected(number, known),
@@ -204,6 +200,13 @@ impl GapAttribution {
         self.affected.remove(&number);
     }
 
+    /// Records that a group has not written in any unattributed gap, if there is one.
+    fn mark_unaffected(&mut self, number: GroupNumber) {
+        if self.attributed < self.gaps.len() {
+            self.unaffected.insert(number);
+        }
+    }
+
     /// Records that a group lost a write later than sequence number `known`.
     fn mark_affected(&mut self, number: GroupNumber, known: u64) {
         let may_contain_write =
@@ -224,7 +227,8 @@ impl GapAttribution {
         self.gaps.get(self.attributed).copied()
     }
 
-    /// Returns the live groups whose first known or possible loss is in the gap at `offset`.
+    /// Returns the live groups whose first known or possible loss is in the gap at `offset`, in no
+    /// particular order.
     pub(crate) fn writers_in(&self, offset: u64) -> impl Iterator<Item = GroupNumber> {
         self.last_write.keys().copied().filter(move |&number| match self.impact_on(number) {
             GapImpact::Affected(gap) | GapImpact::Unknown(gap) => gap.from == offset,

@@ -166,6 +166,7 @@ impl PartList {
     pub fn end_part(&mut self, group: &Group) {
         let end = self.ops.ops.len();
         if end > self.parts.last().map_or(0, |(_, end)| *end) {
+            group.published.prefetch_version();
             self.parts.push((group.clone(), end));
         }
     }

@@ -40,7 +40,7 @@ fn a_steady_log_reuses_the_memory_of_its_ring() {
 }
 
 #[test]
-fn a_queue_keeps_its_room_if_two_of_the_last_three_syncs_needed_it() {
+fn a_queue_keeps_the_room_that_two_recent_syncs_have_needed() {
     for (needs, is_kept) in [
         (&[1000][..], false),
         (&[1000, 1000], true),
