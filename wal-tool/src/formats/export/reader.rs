@@ -68,7 +68,7 @@ fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
 
 /// The position of the first byte that [`read_line`] has to look at.
 fn find_special(bytes: &[u8]) -> Option<usize> {
-    let is_special = |byte: &u8| matches!(byte, b'\n' | b'\r' | b'{' | b'}' | 0);
+    let is_special = |byte: &u8| b"\n\r{}\0".iter().fold(false, |any, it| any | (it == byte));
     // Without an early exit, the compiler tests a whole chunk at once.
     let is_plain =
         |chunk: &&[u8; 32]| !chunk.iter().fold(false, |any, byte| any | is_special(byte));
