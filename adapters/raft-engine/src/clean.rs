@@ -13,8 +13,8 @@ use hardlog_adapter_core::key_values::Put;
 
 use crate::{Error, Result, companion::Companion, region::Region, store::Store, write};
 
-/// The companions that one write cleans on a full disk. This bounds its latency.
-const COMPANIONS_PER_WRITE_MAX: usize = 16;
+/// The companions that a write cleans when it finds the disk full, unless it still does not fit.
+pub(crate) const COMPANIONS_PER_WRITE: usize = 16;
 /// The lengths that are tried for a step. One bad sector in its batch costs all of its values. The
 /// last one only trims the obsolete entries at the front.
 const STEP_LENS: [u64; 3] = [16 << 10, 4 << 10, 0];
@@ -55,15 +55,20 @@ pub(crate) fn replace_damaged(store: &Store) -> Option<Error> {
     failure
 }
 
-/// Does the cleaning that falls to a write of `len` bytes. If that has found the disk full, it frees
-/// the companions with the most garbage, which the log counts as live until then.
+/// Does the cleaning that falls to a write of `len` bytes.
 pub(crate) fn after_write(store: &Store, len: u64) {
     if store.needs_space.load(Relaxed) && store.needs_space.swap(false, Relaxed) {
-        for id in store.garbage.due(COMPANIONS_PER_WRITE_MAX) {
-            free(store, id, &mut { u64::MAX });
-        }
+        free_most(store, COMPANIONS_PER_WRITE);
     }
     continue_round(store, PACE * len);
+}
+
+/// Cleans up to `count` companions with the most garbage, which the log counts as live until then.
+/// Returns how many it has tried.
+pub(crate) fn free_most(store: &Store, count: usize) -> usize {
+    let due = store.garbage.due(count);
+    due.iter().for_each(|id| _ = free(store, *id, &mut { u64::MAX }));
+    due.len()
 }
 
 /// Cleans the companions of the current round, until it has appended about `credit` bytes.

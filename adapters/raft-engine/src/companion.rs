@@ -6,7 +6,7 @@
 //!
 //! INVARIANT: nothing changes here before the log has a batch, so a failed write needs no undo.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, mem};
 
 use hardlog::{Batch, Class, Entry, Groups, LogReader, internal::Group};
 use hardlog_adapter_core::key_values::{
@@ -16,13 +16,15 @@ use hardlog_adapter_core::key_values::{
 use crate::{
     Error, Result,
     garbage::{GarbageIndex, Rank},
+    scan::{self, LongScans},
 };
 
 pub(crate) struct Companion {
     pub(crate) group: Group,
     /// The visible puts after the group's batch `seq`.
-    pub(crate) map: Arc<Map>,
+    pub(crate) map: Map,
     pub(crate) seq: u64,
+    pub(crate) scans: LongScans,
     pub(crate) state: State,
     /// The last entry that the open could not read.
     pub(crate) last_skipped: Option<u64>,
@@ -83,8 +85,8 @@ impl Companion {
     pub(crate) fn empty(group: Group) -> Self {
         let first = group.first_log_index();
         let state = State { first, end: first, ..State::default() };
-        let (map, rank) = Default::default();
-        Self { group, map, seq: 0, state, last_skipped: None, pass: None, rank }
+        let (map, scans, rank) = Default::default();
+        Self { group, map, seq: 0, scans, state, last_skipped: None, pass: None, rank }
     }
 
     /// Reads the entries that `replay` lacks. `head` has the records of the region's head. The caller
@@ -109,6 +111,11 @@ impl Companion {
         let (first, end, totals) = (replay.indexes.start, replay.indexes.end, replay.totals);
         let state = State { first, end, totals, replacements, contents: Some(contents) };
         Ok((Self { state, last_skipped: replay.last_skipped(), ..Self::empty(group) }, replay))
+    }
+
+    /// The index of the next entry.
+    pub(crate) const fn end(&self) -> u64 {
+        self.state.end
     }
 
     pub(crate) const fn is_unused(&self) -> bool {
@@ -203,7 +210,7 @@ impl Companion {
             }
             Entry::new(index, 0, payload)
         }));
-        let has_appended = std::mem::replace(&mut state.end, end) < end;
+        let has_appended = mem::replace(&mut state.end, end) < end;
         let is_used = has_appended || !context.drops_all;
         let is_exact = context.has_entries || !has_appended;
         state.contents = is_used.then(|| if is_exact { state.exact() } else { Contents::Latest });
@@ -221,14 +228,16 @@ impl Companion {
     }
 
     /// Takes the updates of one batch that the log has written. Returns any map that it has dropped.
-    pub(crate) fn apply(&mut self, updates: impl Iterator<Item = Update>) -> Option<Arc<Map>> {
-        let mut dropped = None;
+    pub(crate) fn apply(&mut self, updates: impl Iterator<Item = Update>) -> Map {
+        let mut dropped = Map::new();
         for update in updates {
-            // `make_mut` copies the map if a long scan is using it.
             match update {
-                Update::Clear => dropped = Some(std::mem::take(&mut self.map)),
-                Update::Insert(put) => _ = Arc::make_mut(&mut self.map).replace(put),
-                Update::Remove(put) => _ = Arc::make_mut(&mut self.map).remove(&put),
+                Update::Clear => {
+                    dropped = mem::take(&mut self.map);
+                    scan::keep(&mut self.scans, dropped.iter());
+                }
+                Update::Insert(put) => scan::keep(&mut self.scans, self.map.replace(put).iter()),
+                Update::Remove(put) => scan::keep(&mut self.scans, self.map.take(&put).iter()),
                 Update::Finish(state) => {
                     self.state = state;
                     self.pass.take_if(|pass| pass.end <= state.first);

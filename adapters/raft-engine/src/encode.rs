@@ -7,7 +7,7 @@
 //! INVARIANT: while a region has entries, each batch that writes to its companion also saves the
 //! companion's range in the head. A head from before a lost batch thus names the values of its time.
 
-use std::ops::Range;
+use std::{ops::Range, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use hardlog::{
@@ -32,6 +32,12 @@ const RECORDS_LEN_MAX: usize = 256;
 /// A change of a key in the head counts as part of that if its record is no longer than this.
 const SHORT_RECORD_LEN_MAX: usize = 64;
 
+/// The same limit for a whole head, with the longest header.
+const SHORT_HEAD_LEN_MAX: usize = RECORDS_LEN_MAX + 64;
+/// By how much batches that free nothing may make all heads together exceed that. Each new segment
+/// repeats the heads, so longer ones take the space that deletions need to borrow.
+const EXCESS_LEN_MAX: usize = 64 << 10;
+
 /// Where a write stores changed keys that exceed the usual limit of a head.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Overflow {
@@ -44,8 +50,6 @@ pub(crate) enum Overflow {
     CompanionWithHead,
     /// A full disk refuses entries but accepts slots. A later change shortens the head again.
     Head,
-    /// In the head, unless that makes it longer.
-    HeadWithoutGrowth,
 }
 
 /// What to write, and in which form.
@@ -71,6 +75,8 @@ pub(crate) struct Encoded<'a> {
     /// What to apply to the companions of the regions `updated` once it is written.
     pub(crate) updates: Vec<Update>,
     pub(crate) updated: ShortList<&'a Region>,
+    /// The change of [`Store::excess_len`].
+    pub(crate) excess_change: isize,
     /// The buffer for a head.
     head: Vec<u8>,
 }
@@ -136,6 +142,7 @@ impl<'a> Encoded<'a> {
             self.add_keys(request, (region, &head), &mut records, facts)?;
             let new = if ends_with_clean(items) { &[][..] } else { &self.head };
             replace_head(&head, new, &mut self.regions.ops);
+            self.excess_change += excess_len(new).cast_signed() - excess_len(&head).cast_signed();
         }
         self.regions.end_part(&region.group);
         Ok(first_appended)
@@ -184,21 +191,33 @@ impl<'a> Encoded<'a> {
         self.head.clear();
         self.head.reserve(2 * RECORDS_LEN_MAX);
         header.encode(&mut self.head);
-        // All heads grow into the same small reserve, so a batch that frees nothing gets one slot, or
-        // a little more than the head has.
-        let len_max = match request.space {
-            _ if request.overflow == Overflow::HeadWithoutGrowth => old_head.len(),
-            Space::Borrowed => HEAD_LEN_MAX,
-            _ => (old_head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX),
-        };
-        if self.head.len() + usize::from(keeps[0]) * lens[0] + usize::from(keeps[1]) * lens[1]
-            > len_max
-        {
+        let len =
+            self.head.len() + usize::from(keeps[0]) * lens[0] + usize::from(keeps[1]) * lens[1];
+        if len > SHORT_HEAD_LEN_MAX.max(old_head.len()) && len > self.len_max(request, old_head) {
             return Err(Error::Full);
         }
         select(true).for_each(|(record, _)| record.encode(&mut self.head));
         Ok(())
     }
+
+    /// The length to which a head may grow on a full disk.
+    fn len_max(&self, request: &Request<'_>, old_head: &[u8]) -> usize {
+        if request.space == Space::Borrowed {
+            return HEAD_LEN_MAX;
+        }
+        let used = request.store.excess_len.load(Relaxed).saturating_add_signed(self.excess_change);
+        // A vote must still fit after larger values.
+        let for_votes = (2 * EXCESS_LEN_MAX).saturating_sub(used).min(SHORT_RECORD_LEN_MAX);
+        let left = EXCESS_LEN_MAX.saturating_sub(used).max(for_votes);
+        // All heads grow into the same small reserve, so one gets a slot, or a little more than it has.
+        let own = (old_head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX);
+        own.min(old_head.len().max(SHORT_HEAD_LEN_MAX) + left)
+    }
+}
+
+/// The bytes by which a head is longer than usual.
+pub(crate) const fn excess_len(head: &[u8]) -> usize {
+    head.len().saturating_sub(SHORT_HEAD_LEN_MAX)
 }
 
 /// Adds the `old` records of a head to the changes of a batch, and keeps the latest record of each
@@ -224,7 +243,7 @@ fn place(
 ) -> [bool; 2] {
     let fits = |len| len <= RECORDS_LEN_MAX;
     match overflow {
-        Overflow::Head | Overflow::HeadWithoutGrowth => [true, true],
+        Overflow::Head => [true, true],
         // A Raft state must not share the fate of a batch of old values.
         _ if !context.drops_all && context.step.is_some() => [false, fits(old)],
         Overflow::Companion if !context.drops_all && !context.has_entries => [false, fits(old)],

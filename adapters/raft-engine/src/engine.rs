@@ -1,8 +1,14 @@
-//! The public calls. `write` and `region` do the work of writing and of reading key-values.
+//! The public calls. `write`, `region` and `scan` do the work of writing and of reading key-values.
 
 mod open;
 
-use std::{fmt, iter, marker::PhantomData, ops::Range, sync::Arc, time::Instant};
+use std::{
+    fmt, iter,
+    marker::PhantomData,
+    ops::{Bound, Range},
+    sync::Arc,
+    time::Instant,
+};
 
 use hardlog::{Entry, internal::lock_unpoisoned};
 use protobuf::Message;
@@ -16,6 +22,7 @@ use crate::{
     perf,
     purge::Purger,
     region::{Region, head_of},
+    scan::Scan,
     store::{Store, UNUSED_GROUPS_MAX},
     write::{self, Failure, Written},
 };
@@ -44,8 +51,9 @@ impl<F: FileSystem> Engine<F> {
     ///
     /// # Errors
     /// `InvalidArgument` if entries would leave a gap or replace compacted ones; `Full` if the
-    /// batch exceeds 512 MiB; `Io`. The batch is then not visible, and is unchanged unless only
-    /// the sync has failed. After `Io`, it may or may not survive a restart.
+    /// batch exceeds 512 MiB; `Io`. The batch is then unchanged and not visible. If only the sync has
+    /// failed, it is emptied, and becomes visible once a later sync succeeds. After `Io`, it may or
+    /// may not survive a restart.
     pub fn write(&self, log_batch: &mut LogBatch, sync: bool) -> Result<usize> {
         let len = log_batch.approximate_size();
         if log_batch.is_empty() {
@@ -56,7 +64,7 @@ impl<F: FileSystem> Engine<F> {
         clean::after_write(store, len as u64);
         let written = match written {
             Err(failure) if failure.error.is_disk_full() => {
-                self.write_on_full_disk(log_batch, sync, &failure)
+                self.write_on_full_disk(log_batch, sync, failure)
             }
             written => written.map_err(|failure| failure.error),
         };
@@ -76,10 +84,10 @@ impl<F: FileSystem> Engine<F> {
         &self,
         log_batch: &mut LogBatch,
         sync: bool,
-        failure: &Failure,
+        failure: Failure,
     ) -> Result<Written<'_>> {
         let store = self.store();
-        let mut write = || {
+        let write = || {
             self.purger.make_room_and_write(store, failure, || write::write(store, log_batch, sync))
         };
         let Some(originals) = &self.originals else { return write() };
@@ -144,8 +152,10 @@ impl<F: FileSystem> Engine<F> {
         mut callback: C,
     ) -> Result<()> {
         if start_key.zip(end_key).is_none_or(|(start, end)| start < end) {
-            let scan = self.read(region_id, |region| region.scan(start_key, end_key))?;
-            scan.inspect(|scan| scan.visit(reverse, &mut callback));
+            let start = start_key.map_or(Bound::Unbounded, Bound::Included);
+            let keys = (start, end_key.map_or(Bound::Unbounded, Bound::Excluded));
+            let scan = self.read(region_id, |region| Scan::start(region, keys, reverse))?;
+            scan.into_iter().for_each(|scan| scan.visit(&mut callback));
         }
         Ok(())
     }

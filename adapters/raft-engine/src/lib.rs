@@ -50,6 +50,7 @@ mod perf;
 mod purge;
 mod realign;
 mod region;
+mod scan;
 mod size;
 mod store;
 mod volume;

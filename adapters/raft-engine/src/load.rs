@@ -9,7 +9,7 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     fmt::Write,
     mem,
-    sync::Arc,
+    sync::atomic::Ordering::Relaxed,
 };
 
 use hardlog::{DataLoss, Groups, HardState, Index, LogReader, error::Damage, internal::Group};
@@ -18,6 +18,7 @@ use hardlog_adapter_core::key_values::{Contents, Header, OWNER_SLOT, Record, Rep
 use crate::{
     Config, Error, RecoveryMode, Result,
     companion::Companion,
+    encode::excess_len,
     realign::{self, Step, first_suspect},
     region::{NoRegion, Region, head_of, records_of},
     store::Store,
@@ -148,6 +149,7 @@ pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> 
     }
     let store = Store::new(groups, blank, config);
     for (id, region) in &table {
+        store.excess_len.fetch_add(excess_len(&head_of(&region.group.state())), Relaxed);
         let companion = attached.remove(id);
         if companion.is_some() || *id != region.group.key() {
             store.attach(region, companion);
@@ -283,7 +285,7 @@ impl Loader<'_> {
         if self.is_unaccepted(id, &companion.group) {
             self.add_damage(id, key, Cause::LostWrites);
         }
-        self.attached.insert(id, Companion { map: Arc::new(replay.map), ..companion });
+        self.attached.insert(id, Companion { map: replay.map, ..companion });
         Ok(())
     }
 

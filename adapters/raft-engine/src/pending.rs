@@ -102,8 +102,6 @@ impl Drop for Announcement<'_> {
 /// If the read depends on a batch whose sync has failed. raft-engine panics in that sync.
 pub(crate) fn infallible<T>(read: Result<T>) -> T {
     read.unwrap_or_else(|error| {
-        panic!(
-            "cannot read a region whose last synced write has failed; reopen the engine: {error}"
-        )
+        panic!("cannot read a region whose last write could not be synced: {error}")
     })
 }

@@ -99,23 +99,31 @@ impl Purger {
     pub(crate) fn make_room_and_write<'a>(
         &self,
         store: &Store,
-        failure: &Failure,
-        write: impl FnOnce() -> Attempt<'a>,
+        mut failure: Failure,
+        mut write: impl FnMut() -> Attempt<'a>,
     ) -> Result<Written<'a>> {
         let mut log = self.log();
         evict_empty(store);
-        // Without threads, the log has reclaimed before it refused the write.
-        if !failure.awaits_reclamation
-            && store.has_written.swap(false, Relaxed)
-            && log.has_threads()
-        {
-            reclaim(&mut log)?;
+        let (mut count, mut is_last) = (clean::COMPANIONS_PER_WRITE, false);
+        loop {
+            // Without threads, the log has reclaimed before it refused the write.
+            let has_garbage = !failure.awaits_reclamation && store.has_written.swap(false, Relaxed);
+            if has_garbage && log.has_threads() {
+                reclaim(&mut log)?;
+            }
+            failure = match write() {
+                Err(failure) if failure.error.is_disk_full() => failure,
+                written => return written.map_err(|failure| failure.error),
+            };
+            // Each round visits all regions, so there are only a few.
+            count *= 2;
+            let cleaned_count = if is_last { 0 } else { clean::free_most(store, count) };
+            if cleaned_count == 0 {
+                self.has_refused.store(true, Relaxed);
+                return Err(failure.error);
+            }
+            is_last = cleaned_count < count;
         }
-        let written = write().map_err(|failure| failure.error);
-        if written.as_ref().is_err_and(Error::is_disk_full) {
-            self.has_refused.store(true, Relaxed);
-        }
-        written
     }
 }
 

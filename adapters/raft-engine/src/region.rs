@@ -8,20 +8,14 @@
 
 use std::{
     borrow::Cow,
-    cmp::Ordering,
-    ops::{Bound, RangeBounds},
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
     thread,
 };
 
 use hardlog::internal::{Group, GroupState};
-use hardlog_adapter_core::key_values::{Header, Map, Record, Records, join_head};
+use hardlog_adapter_core::key_values::{Header, Records, join_head};
 
 use crate::companion::Companion;
-
-/// A scan of at most this many puts copies them. A longer one shares the map, so the next write has to
-/// copy that if the scan is still running.
-const COPIED_PUTS_MAX: usize = 64;
 
 /// A region and its group. It is *absent* while its head is empty, which is before its first write
 /// and after `Command::Clean`.
@@ -39,13 +33,6 @@ struct Attachment {
 
 /// The attachment of a companion's group.
 pub(crate) struct NoRegion;
-
-/// The key-values in a range, as of one moment.
-pub(crate) struct Scan<'a> {
-    range: (Bound<&'a [u8]>, Bound<&'a [u8]>),
-    head: Vec<u8>,
-    map: Arc<Map>,
-}
 
 impl Region {
     /// Returns `None` for the group of a companion.
@@ -83,15 +70,15 @@ impl Region {
     /// Whether the region exists, but has neither entries nor keys.
     pub(crate) fn is_empty(&self) -> bool {
         self.group.state().indexes().is_empty()
-            && self.read(|head, map| {
+            && self.read(|head, companion| {
                 let has_puts = records_of(head).any(|record| record.value.is_some());
-                !head.is_empty() && !has_puts && map.is_none_or(|map| map.is_empty())
+                !head.is_empty() && !has_puts && companion.is_none_or(|it| it.map.is_empty())
             })
     }
 
-    /// Calls `read` with the head and the puts of the companion, as of one moment. A key of the head
+    /// Calls `read` with the head and the companion, as of one moment. A key of the head
     /// overrides the same one there.
-    fn read<T>(&self, read: impl FnOnce(&[u8], Option<&Arc<Map>>) -> T) -> T {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&[u8], Option<&Companion>) -> T) -> T {
         loop {
             let guard = self.companion();
             let state = self.group.state();
@@ -103,7 +90,7 @@ impl Region {
                 None => guard.is_some() || self.group.attachment().get().is_none(),
             };
             if is_current {
-                return read(&head_of(&state), companion.map(|it| &it.map));
+                return read(&head_of(&state), companion);
             }
             drop((state, guard));
             thread::yield_now();
@@ -111,38 +98,10 @@ impl Region {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.read(|head, map| {
+        self.read(|head, companion| {
             let in_head = records_of(head).find(|record| record.key == key);
-            in_head.or_else(|| Some(map?.get(key)?.record()))?.value.map(<[u8]>::to_vec)
+            in_head.or_else(|| Some(companion?.map.get(key)?.record()))?.value.map(<[u8]>::to_vec)
         })
-    }
-
-    /// Returns the key-values from `start` up to but excluding `end`, which must not precede that.
-    pub(crate) fn scan<'a>(&self, start: Option<&'a [u8]>, end: Option<&'a [u8]>) -> Scan<'a> {
-        let start = start.map_or(Bound::Unbounded, Bound::Included);
-        let range = (start, end.map_or(Bound::Unbounded, Bound::Excluded));
-        self.read(|head, map| {
-            let map = map.map(|map| {
-                let puts = map.range::<[u8], _>(range);
-                let is_long = puts.clone().nth(COPIED_PUTS_MAX).is_some();
-                if is_long { Arc::clone(map) } else { Arc::new(puts.cloned().collect()) }
-            });
-            Scan { range, head: head.to_vec(), map: map.unwrap_or_default() }
-        })
-    }
-}
-
-impl Scan<'_> {
-    /// Calls `each` for the key-values, until it returns false.
-    pub(crate) fn visit(&self, is_reverse: bool, each: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        let is_inside = |it: &Record<'_>| RangeBounds::<[u8]>::contains(&self.range, it.key);
-        let newer: Vec<_> = records_of(&self.head).filter(is_inside).collect();
-        let older = self.map.range::<[u8], _>(self.range).map(|put| put.record());
-        if is_reverse {
-            merge(newer.into_iter().rev(), older.rev(), Ordering::Greater, each);
-        } else {
-            merge(newer.into_iter(), older, Ordering::Less, each);
-        }
     }
 }
 
@@ -154,27 +113,4 @@ pub(crate) fn head_of<'a>(state: &'a GroupState<'_>) -> Cow<'a, [u8]> {
 /// The records of a head that was validated at the open, or built since.
 pub(crate) fn records_of(head: &[u8]) -> Records<'_> {
     Header::split(head).map(|(_, records)| records).unwrap_or_default()
-}
-
-/// Visits the puts of two sequences, in each of which a key compares as `order` to the next.
-fn merge<'a>(
-    newer: impl Iterator<Item = Record<'a>>,
-    older: impl Iterator<Item = Record<'a>>,
-    order: Ordering,
-    each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-) {
-    let mut visit = |record: Record<'_>| record.value.is_none_or(|value| each(record.key, value));
-    let mut older = older.peekable();
-    for record in newer {
-        while let Some(earlier) = older.next_if(|other| other.key.cmp(record.key) == order) {
-            if !visit(earlier) {
-                return;
-            }
-        }
-        older.next_if(|other| other.key == record.key);
-        if !visit(record) {
-            return;
-        }
-    }
-    older.all(visit);
 }

@@ -57,6 +57,8 @@ pub(crate) struct Store {
     pub(crate) empty_count: AtomicUsize,
     /// The regions that were evicted and not cleaned since; see `purge`. They may have a group again.
     pub(crate) evicted: Mutex<HashSet<u64>>,
+    /// The bytes by which a full disk has made heads longer than usual.
+    pub(crate) excess_len: AtomicUsize,
     /// Whether a write has found the disk full since the companions were last cleaned for that.
     pub(crate) needs_space: AtomicBool,
     /// Whether a batch was written since a refused write last waited for reclamation.
@@ -77,6 +79,7 @@ impl Store {
             unused: Mutex::new(blank),
             empty_count: AtomicUsize::new(UNUSED_GROUPS_MAX),
             evicted: Mutex::default(),
+            excess_len: AtomicUsize::new(0),
             needs_space: AtomicBool::new(false),
             has_written: AtomicBool::new(true),
         }

@@ -6,7 +6,7 @@
 //! |---|---|---|---|
 //! | Usual | Go to the companion | Free | All |
 //! | Lean | Go there with all of the head | Borrowed, if the batch frees some | All |
-//! | Long head | Stay in it | The reserve for slots | Those without entries. Only one with a put may lengthen a head |
+//! | Long head | Stay in it | The reserve for slots | Those without entries |
 //!
 //! INVARIANT: no region is locked while a write waits for its sync.
 
@@ -134,19 +134,17 @@ fn write_other_form<'a>(
     if failure.error.is_disk_full() {
         store.needs_space.store(true, Relaxed);
         if !has(parts.1, is_append) {
-            forms.push(if has(parts.1, is_put) {
-                Overflow::Head
-            } else {
-                Overflow::HeadWithoutGrowth
-            });
+            forms.push(Overflow::Head);
         }
     }
     for overflow in forms {
-        let request = Request { overflow, space: space_for(parts.1), ..usual };
+        // Deletions alone lengthen a head no more than puts that free nothing.
+        let is_plain = overflow == Overflow::Head && !has(parts.1, is_put);
+        let space = if is_plain { Space::Free } else { space_for(parts.1) };
+        let request = Request { overflow, space, ..usual };
         match attempt(store, &request, parts, Instant::now()) {
-            Err(again) if again.error.is_too_large() => {
-                failure.awaits_reclamation = again.awaits_reclamation;
-            }
+            Err(again) if again.error.is_disk_full() => failure = again,
+            Err(again) if again.error.is_too_large() => failure.awaits_reclamation = false,
             written => return written,
         }
     }
@@ -202,6 +200,9 @@ fn attempt<'a>(
         companion.record_write(region.id, &store.garbage);
         // Readers need not wait until that is freed.
         drop((guard, old_map));
+    }
+    if encoded.excess_change != 0 {
+        store.excess_len.fetch_add(encoded.excess_change.cast_unsigned(), Relaxed);
     }
     if !store.has_written.load(Relaxed) {
         store.has_written.store(true, Relaxed);

@@ -144,7 +144,7 @@ fn reads_do_not_wait_for_a_stalled_write() {
 
 #[test]
 fn the_first_index_has_advanced_once_a_read_finds_its_entry_compacted() {
-    // The views of a batch's regions are updated in turn, so that of the last one lags longest.
+    // The log shows a batch in its regions in turn, so the last one lags longest.
     const LAST: u64 = 200;
     let fs = hardlog::fs::sim::SimFs::new(1);
     let options = model::options().segment_size(8 << 20).create_if_missing(true);

@@ -126,7 +126,7 @@ fn a_region_that_is_written_during_the_eviction_keeps_its_entry() {
             let _ = stalled.send(());
             let _ = resumed.recv();
         });
-        // This write holds the region's lock, and its view is still empty.
+        // This write holds the region's lock, and the region is still empty.
         scope.spawn(|| model::write(&engine, &[(last, append(2..3, 10))], false).unwrap());
         has_stalled.recv().unwrap();
         scope.spawn(|| engine.purge_expired_files().unwrap());

@@ -353,7 +353,7 @@ fn many_small_maps_are_overwritten_on_a_tight_volume() {
 }
 
 #[test]
-fn one_refused_write_cleans_only_some_of_many_companions() {
+fn a_write_on_a_full_disk_cleans_only_some_of_many_companions_unless_it_would_be_refused() {
     let fs = SimFs::new(1);
     let engine = open_large(&fs);
     for id in 100..140 {
@@ -361,15 +361,40 @@ fn one_refused_write_cleans_only_some_of_many_companions() {
         model::write(&engine, &ops, false).unwrap();
         model::write(&engine, &[(id, put("hot", 2, 6000))], false).unwrap();
     }
-    let uncleaned_count = || companions(&fs).iter().filter(|(_, len)| *len > 20_000).count();
+    let uncleaned_count = || companions(&fs).iter().filter(|(_, len)| len / 1000 == 21).count();
     assert_eq!(uncleaned_count(), 40);
+    // These puts stay in their heads once the disk is full.
+    let write = |round: u64| {
+        let ops: Vec<_> = (1..15).map(|id| (id, put(&round.to_string(), 1, 3900))).collect();
+        model::write(&engine, &ops, false).unwrap();
+        uncleaned_count()
+    };
+    write(0);
+    take_free_space(&fs);
+    assert!((1..).map(write).find(|count| *count < 40) > Some(0));
     fill_with(&fs, &engine, |index| vec![(1, append(index..index + 1, 50_000))]);
-    assert!((1..40).contains(&uncleaned_count()));
-    let next = engine.last_index(1).unwrap() + 1;
-    for _ in 0..3 {
-        drop(model::write(&engine, &[(1, append(next..next + 1, 50_000))], false));
-    }
     assert_eq!(uncleaned_count(), 0);
+}
+
+/// The puts that find the disk full must not lengthen the heads of all regions.
+#[test]
+fn the_oldest_values_of_many_regions_can_be_deleted_from_a_disk_that_they_have_filled() {
+    const REGION_COUNT: u64 = 2000;
+    for value_len in [1000, 200, 40].into_iter().take(budget(1, 3)) {
+        let fs = SimFs::new(1);
+        let engine = open_large(&fs);
+        let entries: Vec<_> = (0..REGION_COUNT).map(|id| (id, append(1..4, 20))).collect();
+        model::write(&engine, &entries, false).unwrap();
+        fs.set_capacity(Some(64 << 20));
+        let key = |number: u64| format!("{number:015}");
+        let write = |number, op| model::write(&engine, &[(number % REGION_COUNT, op)], false);
+        let count = (0..).find(|&n| is_full(&write(n, put(&key(n), 1, value_len)))).unwrap();
+        for number in 0..count / 2 {
+            write(number, Op::Delete(key(number).into()))
+                .unwrap_or_else(|error| panic!("{value_len}: {number} of {count}: {error}"));
+        }
+        write(0, append(4..5, 20_000)).unwrap();
+    }
 }
 
 #[test]

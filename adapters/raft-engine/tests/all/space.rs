@@ -15,13 +15,18 @@ const THRESHOLD: u64 = 32 * SEGMENT_LEN;
 
 /// Creates an engine in which region 1 keeps one entry in the oldest segment.
 fn create(fs: &SimFs) -> Engine {
+    create_with(fs, 2)
+}
+
+fn create_with(fs: &SimFs, reuse_files: usize) -> Engine {
     let config = Config {
         target_file_size: ReadableSize(SEGMENT_LEN),
         purge_threshold: ReadableSize(THRESHOLD),
         batch_compression_threshold: ReadableSize(0),
         ..Config::default()
     };
-    let options = config.to_options().background(false).create_if_missing(true);
+    let options =
+        config.to_options().reuse_files(reuse_files).background(false).create_if_missing(true);
     let engine = Engine::open_on(Arc::new(fs.clone()), config, options, &Resolution::default());
     let engine = engine.unwrap();
     model::write(&engine, &[(1, append(1..2, 100))], false).unwrap();
@@ -53,6 +58,23 @@ fn old_entries_are_rewritten_only_at_the_threshold_and_the_garbage_names_no_regi
     let fs = SimFs::new(1);
     let (most, has_named) = churn(&fs, &create(&fs), 700);
     assert!((30..=33).contains(&most) && !has_named, "{most} segments, {has_named}");
+}
+
+#[test]
+fn spare_files_do_not_count_towards_the_threshold() {
+    let named = |reuse_files| {
+        let fs = SimFs::new(1);
+        let engine = create_with(&fs, reuse_files);
+        model::write(&engine, &[(3, append(1..41, 5000))], false).unwrap();
+        for index in 1..500 {
+            model::write(&engine, &[(2, append(index..index + 1, 5000))], false).unwrap();
+        }
+        engine.compact_to(2, u64::MAX);
+        engine.compact_to(1, u64::MAX);
+        engine.purge_expired_files().unwrap();
+        (engine.get_used_size() as u64 > THRESHOLD, engine.purge_expired_files().unwrap())
+    };
+    assert_eq!([named(0), named(40)], [(false, vec![]), (true, vec![])]);
 }
 
 #[test]

@@ -8,7 +8,10 @@ use std::{
     thread,
 };
 
-use hardlog::{Groups, fs::sim::Rng};
+use hardlog::{
+    Groups, MasterKey,
+    fs::sim::{Call, EIO, Effect, Fault, Rng, SimFs, When},
+};
 use hardlog_adapter_core::key_values::{HEAD_SLOT, Header};
 use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_raft_engine::{Engine, Resolution};
@@ -27,10 +30,17 @@ fn scan(engine: &Engine, id: u64, range: [Option<&[u8]>; 2], reverse: bool) -> V
 
 #[test]
 fn random_batches_and_scans_match_the_model() {
-    for seed in 0..budget(3, 30) {
+    for seed in 0..budget(4, 36) {
         let payloads = Payloads::colliding(seed);
         let mut rng = Rng::new(seed);
-        let (fs, mut engine) = create(seed);
+        // An encrypted log has to decrypt a head for each use.
+        let keys = (seed % 6 == 3).then(|| MasterKey::new([7; 32]));
+        let fs = SimFs::new(seed);
+        let open = |compresses| {
+            let options = model::options().keys(keys.clone()).compression(compresses);
+            model::open_with(&fs, options.create_if_missing(true), &Resolution::default()).unwrap()
+        };
+        let mut engine = open(false);
         let mut expected = Model::default();
         for step in 0..300 {
             let ops = expected.random_batch(&payloads, &mut rng);
@@ -38,8 +48,7 @@ fn random_batches_and_scans_match_the_model() {
             match rng.below(30) {
                 0 => {
                     engine.close().unwrap();
-                    let options = model::options().compression(step % 3 > 0);
-                    engine = model::open_with(&fs, options, &Resolution::default()).unwrap();
+                    engine = open(step % 3 > 0);
                 }
                 1 => drop(engine.purge_expired_files().unwrap()),
                 _ => {}
@@ -55,7 +64,7 @@ fn random_batches_and_scans_match_the_model() {
             assert!(scan(&engine, 1, range, false).iter().eq(keys.clone().take(5)));
             assert!(scan(&engine, 1, range, true).iter().eq(keys.rev().take(5)));
         }
-        crate::tools::assert_sound([&fs]);
+        crate::tools::assert_sound(keys.is_none().then_some(&fs));
     }
 }
 
@@ -174,6 +183,28 @@ fn a_region_may_have_the_key_of_a_companion_as_its_id() {
 }
 
 #[test]
+fn an_empty_companion_that_cannot_be_removed_hides_no_region() {
+    let (fs, engine) = create(1);
+    let mut expected = Model::default();
+    expected.write(&engine, &[(1, put("a", 1, 500))]);
+    let id = companions(&fs)[0].0;
+    expected.write(&engine, &[(id, append(5..9, 10)), (1, Op::Clean)]);
+    let killed = fs.kill_image();
+    // The writes of the open fail from each in turn, and one of them is that of the removal.
+    let counted = killed.kill_image();
+    drop(open(&counted).unwrap());
+    let mut kept_count = 0;
+    for nth in 0..counted.count(Call::Write) {
+        let fs = killed.kill_image();
+        fs.inject(Fault::from_then_on(When::Kind(Call::Write, nth), Effect::Fail(EIO)));
+        let Ok(engine) = open(&fs) else { continue };
+        assert!(Model::read(&engine) == expected, "write {nth}");
+        kept_count += usize::from(group_keys(&fs).contains(&id));
+    }
+    assert!(kept_count > 0);
+}
+
+#[test]
 fn cleaned_regions_do_not_accumulate_without_purges() {
     let (fs, engine) = create(1);
     for first in (0..3000).step_by(100) {
@@ -188,19 +219,60 @@ fn cleaned_regions_do_not_accumulate_without_purges() {
 
 #[test]
 fn a_scan_sees_one_moment_and_may_write_to_its_region() {
-    // A short scan copies its puts, and a long one shares the map.
-    for (count, op) in [3, 100].into_iter().flat_map(|it| [(it, Op::Clean), (it, put("1", 2, 9))]) {
+    let key = |number: usize| format!("{number:03}");
+    for seed in 0..budget(40, 400) {
+        let rng = &mut Rng::new(seed);
         let (_, engine) = create(1);
-        let puts: Vec<_> = (0..count).map(|key| (1, put(&key.to_string(), 1, 200))).collect();
-        model::write(&engine, &puts, false).unwrap();
+        let count = [3, 64, 128, 300][rng.below(4)];
+        let mut expected = Model::default();
+        let puts: Vec<_> = (0..count).map(|at| (1, put(&key(2 * at), 1, 200))).collect();
+        expected.write(&engine, &puts);
+        // These stay in the head.
+        let short = [put(&key(2), 1, 5), put(&key(5), 1, 5), Op::Delete(key(4).into())];
+        expected.write(
+            &engine,
+            &[append(1..2, 1)].into_iter().chain(short).map(|op| (1, op)).collect::<Vec<_>>(),
+        );
         let mut seen = Vec::new();
-        let rewrite = |_: &[u8], value: &[u8]| {
-            seen.push(value[0]);
-            model::write(&engine, &[(1, op.clone()), (1, put("2", 2, 400))], false).is_ok()
+        let write = |key_seen: &[u8], value: &[u8]| {
+            seen.push((key_seen.to_vec(), value.to_vec()));
+            let op = match rng.below(200) {
+                0 => Op::Clean,
+                1..60 => Op::Delete(key(rng.below(2 * count)).into()),
+                _ => put(&key(rng.below(2 * count)), 2, [5, 400, 9000][rng.below(3)]),
+            };
+            // A purge removes the groups of a cleaned region.
+            let purges = matches!(op, Op::Clean) && rng.below(2) == 0;
+            model::write(&engine, &[(1, op)], false).unwrap();
+            !purges || engine.purge_expired_files().is_ok()
         };
-        engine.scan_raw_messages(1, None, None, false, rewrite).unwrap();
-        assert_eq!(seen, vec![1; count]);
+        let is_reverse = seed % 2 == 1;
+        engine.scan_raw_messages(1, None, None, is_reverse, write).unwrap();
+        if is_reverse {
+            seen.reverse();
+        }
+        assert!(seen.into_iter().eq(expected.0.remove(&1).unwrap().values), "seed {seed}");
     }
+}
+
+#[test]
+fn a_write_during_a_scan_does_not_copy_the_map() {
+    let bytes_of_a_write = |count| {
+        let (_, engine) = create(1);
+        let puts: Vec<_> = (0..count).map(|key| (1, put(&key.to_string(), 1, 30))).collect();
+        model::write(&engine, &puts, true).unwrap();
+        let mut least = u64::MAX;
+        for _ in 0..5 {
+            let write = |_: &[u8], _: &[u8]| {
+                let write = || _ = model::write(&engine, &[(1, put("1", 2, 30))], false).unwrap();
+                least = least.min(allocation_counter::measure(write).bytes_total);
+                false
+            };
+            engine.scan_raw_messages(1, None, None, false, write).unwrap();
+        }
+        least
+    };
+    assert!(bytes_of_a_write(3000) < 2 * bytes_of_a_write(100));
 }
 
 #[test]

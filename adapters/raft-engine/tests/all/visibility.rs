@@ -122,8 +122,8 @@ fn earlier_entries_and_other_regions_are_read_during_a_sync() {
 }
 
 #[test]
-fn an_entry_is_not_read_between_its_write_and_the_update_of_its_region() {
-    // The views of a batch's regions are updated in turn, so that of the last one lags longest.
+fn an_entry_is_not_read_between_its_write_and_its_sync() {
+    // The log shows a batch in its regions in turn, so the last one lags longest.
     const LAST: u64 = 200;
     let fs = SimFs::new(1);
     let options = model::options().segment_size(8 << 20).create_if_missing(true);
@@ -146,6 +146,30 @@ fn an_entry_is_not_read_between_its_write_and_the_update_of_its_region() {
         while !writer.is_finished() {
             let (_, payload) = engine.get_entry_with::<Raw, Raw>(LAST, 1).unwrap().unwrap();
             assert!(payload[0] <= synced.load(Ordering::SeqCst));
+        }
+    });
+}
+
+#[test]
+fn a_reader_that_has_seen_one_change_of_a_batch_sees_all_in_that_region() {
+    // The companions of a batch are updated in turn, so the last one lags longest.
+    const LAST: u64 = 100;
+    let options = model::options().segment_size(8 << 20).create_if_missing(true);
+    let engine = model::open_with(&SimFs::new(1), options, &Resolution::default()).unwrap();
+    let write = |version: u8| {
+        let index = u64::from(version);
+        // The value moves between the head and the companion.
+        let len = [10, 300, 300][usize::from(version % 3)];
+        let ready = |id| [(id, append(index..index + 1, 1)), (id, put("a", version, len))];
+        model::write(&engine, &(0..=LAST).flat_map(ready).collect::<Vec<_>>(), false).unwrap();
+    };
+    write(1);
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| (2..100).for_each(write));
+        while !writer.is_finished() {
+            let before = engine.last_index(LAST).unwrap();
+            let version = engine.get(LAST, b"a").unwrap()[0].into();
+            assert!((before..=engine.last_index(LAST).unwrap()).contains(&version));
         }
     });
 }
