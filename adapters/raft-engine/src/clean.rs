@@ -114,7 +114,7 @@ fn clean(store: &Store, region: &Region, damaged: Option<u64>, credit: &mut u64)
             return Ok(false);
         }
         // DURABILITY: no sync. The log syncs a trim before it deletes a segment.
-        match write::clean_step(store, region, &step) {
+        match write::relocate(store, region, Some(&step)) {
             Ok(()) if STEP_LENS[level] == 0 => return refusal.map_or(Ok(true), Err),
             Ok(()) => level = level.saturating_sub(1),
             Err(error) if error.is_too_large() && STEP_LENS[level] > 0 => {

@@ -8,7 +8,7 @@
 
 use std::{collections::HashMap, mem};
 
-use hardlog::{Batch, Class, Entry, Groups, LogReader, internal::Group};
+use hardlog::{Batch, Class, Entry, Groups, LogReader, internal::Group, types::META_LEN_MAX};
 use hardlog_adapter_core::key_values::{
     CompanionLink, Contents, Map, OWNER_SLOT, Put, Record, Records, Replay, Totals, Trailer,
 };
@@ -111,6 +111,11 @@ impl Companion {
         let (first, end, totals) = (replay.indexes.start, replay.indexes.end, replay.totals);
         let state = State { first, end, totals, replacements, contents: Some(contents) };
         Ok((Self { state, last_skipped: replay.last_skipped(), ..Self::empty(group) }, replay))
+    }
+
+    /// Whether its values take more than a slot, unlike the state of a Raft group.
+    pub(crate) const fn has_many_values(&self) -> bool {
+        self.state.totals.live_len > META_LEN_MAX as u64
     }
 
     /// The index of the next entry.

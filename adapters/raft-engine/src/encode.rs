@@ -20,7 +20,7 @@ use hardlog_adapter_core::key_values::{Contents, HEAD_LEN_MAX, HEAD_SLOT, Header
 use crate::{
     Command, Error, LogBatch, Result,
     batch::{Change, Item},
-    companion::{CleaningStep, Context, Update},
+    companion::{CleaningStep, Companion, Context, Update},
     pending::NO_INDEX,
     region::{Region, head_of},
     store::{ShortList, Store},
@@ -34,9 +34,9 @@ const SHORT_RECORD_LEN_MAX: usize = 64;
 
 /// The same limit for a whole head, with the longest header.
 const SHORT_HEAD_LEN_MAX: usize = RECORDS_LEN_MAX + 64;
-/// By how much batches that free nothing may make all heads together exceed that. Each new segment
-/// repeats the heads, so longer ones take the space that deletions need to borrow.
-const EXCESS_LEN_MAX: usize = 64 << 10;
+/// Heads may exceed that by this much in all, before a region that stores many values gets no longer
+/// one. Each new segment repeats the heads, so they take the space that deletions need to borrow.
+const EXCESS_LEN_MAX: usize = 16 << 10;
 
 /// Where a write stores changed keys that exceed the usual limit of a head.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,7 +85,8 @@ pub(crate) struct Encoded<'a> {
 type RecordList<'a> = smallvec::SmallVec<(Record<'a>, bool), 8>;
 
 impl<'a> Encoded<'a> {
-    /// Adds the changes of a locked region. Returns the lowest index that they write.
+    /// Adds the changes of a locked region. Returns the lowest index that they write. Without changes,
+    /// it only places the region's records again.
     ///
     /// # Errors
     /// `InvalidArgument` if entries do not fit the region's log. `Full` if the keys do not fit the
@@ -136,7 +137,7 @@ impl<'a> Encoded<'a> {
         let changes_link = link.flatten().is_some_and(|link| {
             context.replaces || link.contents == Contents::Latest && context.has_entries
         });
-        let is_usual = link.is_some() && !context.drops_all && request.step.is_none();
+        let is_usual = link.is_some() && !context.drops_all && !items.is_empty();
         if !is_usual || changes_link || !records.is_empty() {
             let facts = (context, first_appended != NO_INDEX, changes_link);
             self.add_keys(request, (region, &head), &mut records, facts)?;
@@ -193,7 +194,9 @@ impl<'a> Encoded<'a> {
         header.encode(&mut self.head);
         let len =
             self.head.len() + usize::from(keeps[0]) * lens[0] + usize::from(keeps[1]) * lens[1];
-        if len > SHORT_HEAD_LEN_MAX.max(old_head.len()) && len > self.len_max(request, old_head) {
+        if len > SHORT_HEAD_LEN_MAX.max(old_head.len())
+            && len > self.len_max(request, region, old_head.len())
+        {
             return Err(Error::Full);
         }
         select(true).for_each(|(record, _)| record.encode(&mut self.head));
@@ -201,17 +204,21 @@ impl<'a> Encoded<'a> {
     }
 
     /// The length to which a head may grow on a full disk.
-    fn len_max(&self, request: &Request<'_>, old_head: &[u8]) -> usize {
+    fn len_max(&self, request: &Request<'_>, region: &Region, old_len: usize) -> usize {
         if request.space == Space::Borrowed {
             return HEAD_LEN_MAX;
         }
-        let used = request.store.excess_len.load(Relaxed).saturating_add_signed(self.excess_change);
-        // A vote must still fit after larger values.
-        let for_votes = (2 * EXCESS_LEN_MAX).saturating_sub(used).min(SHORT_RECORD_LEN_MAX);
-        let left = EXCESS_LEN_MAX.saturating_sub(used).max(for_votes);
         // All heads grow into the same small reserve, so one gets a slot, or a little more than it has.
-        let own = (old_head.len() + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX);
-        own.min(old_head.len().max(SHORT_HEAD_LEN_MAX) + left)
+        let own = (old_len + RECORDS_LEN_MAX).clamp(META_LEN_MAX, HEAD_LEN_MAX);
+        if region.with_companion(Companion::has_many_values) != Some(true) {
+            return own;
+        }
+        let used = request.store.excess_len.load(Relaxed).saturating_add_signed(self.excess_change);
+        // A first vote must still fit after larger values, and a later one may need longer numbers.
+        let for_votes = (2 * EXCESS_LEN_MAX).saturating_sub(used).clamp(8, SHORT_RECORD_LEN_MAX);
+        own.min(
+            old_len.max(SHORT_HEAD_LEN_MAX) + EXCESS_LEN_MAX.saturating_sub(used).max(for_votes),
+        )
     }
 }
 

@@ -17,7 +17,8 @@ use hardlog::{Log, fs::Fs, internal::lock_unpoisoned};
 
 use crate::{
     Config, Error, Result, clean,
-    region::Region,
+    encode::excess_len,
+    region::{Region, head_of},
     store::{Store, UNUSED_GROUPS_MAX},
     write::{self, Attempt, Failure, Written},
 };
@@ -64,6 +65,7 @@ impl Purger {
         let mut log = self.log();
         clean::replace_damaged(store);
         evict_empty(store);
+        shorten_heads(store);
         store.remove_unused(1);
         let excess = || {
             let used = store.groups.disk_usage().map_err(Error::from_log)?;
@@ -146,6 +148,21 @@ fn evict_empty(store: &Store) {
         tracing::warn!(%error, "failed to free the space of empty regions; will retry");
     }
     store.remove_unused(1);
+}
+
+/// Shortens the heads that a full disk has lengthened, as far as there is space now.
+fn shorten_heads(store: &Store) {
+    let is_long = |region: &Region| excess_len(&head_of(&region.group.state())) > 0;
+    let shorten = |region: Region| match region.group.lock() {
+        // DURABILITY: no sync, because the values stay the same.
+        Some(_lock) if is_long(&region) => write::relocate(store, &region, None),
+        _ => Ok(()),
+    };
+    if store.excess_len.load(Relaxed) > 0
+        && let Err(error) = store.regions().filter(is_long).try_for_each(shorten)
+    {
+        tracing::debug!(%error, "failed to move key-values out of a long slot; will retry");
+    }
 }
 
 fn reclaim(log: &mut Log) -> Result<()> {

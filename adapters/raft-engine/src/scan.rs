@@ -107,8 +107,15 @@ impl<'a> Scan<'a> {
         let guard = self.region.companion();
         let is_same = |companion: &&Companion| companion.group.key() == companion_key;
         let companion = guard.as_deref().and_then(Option::as_ref).filter(is_same);
-        let mut part = companion.map_or_default(|it| part_of(&it.map, keys, self.is_reverse, end));
-        part.append(&mut part_of(&lock_unpoisoned(&long.removed), keys, self.is_reverse, end));
+        let mut part = part_of(&lock_unpoisoned(&long.removed), keys, self.is_reverse, end);
+        // If most puts are newer, a search for a whole part would walk the rest of the map each time.
+        let keys = match part.get(PART_LEN - 1).map(|last| Bound::Included(last.key())) {
+            Some(last) if self.is_reverse => (last, keys.1),
+            last => (keys.0, last.unwrap_or(keys.1)),
+        };
+        part.append(
+            &mut companion.map_or_default(|it| part_of(&it.map, keys, self.is_reverse, end)),
+        );
         part.sort_by(|a, b| if self.is_reverse { b.cmp(a) } else { a.cmp(b) });
         part.truncate(PART_LEN);
         part

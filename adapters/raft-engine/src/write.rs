@@ -89,7 +89,7 @@ fn write_items<'a>(store: &'a Store, request: Request<'_>) -> Attempt<'a> {
     }
     let mut regions = ShortList::new();
     loop {
-        store.find_or_create(&ids, || space_for(&changes), &mut regions)?;
+        store.find_or_create(&ids, || space_for(store, &changes), &mut regions)?;
         let mut locks = ShortList::with_capacity(regions.len());
         regions.iter().map_while(|region| region.group.lock()).for_each(|lock| locks.push(lock));
         // A group may have been removed meanwhile.
@@ -138,10 +138,7 @@ fn write_other_form<'a>(
         }
     }
     for overflow in forms {
-        // Deletions alone lengthen a head no more than puts that free nothing.
-        let is_plain = overflow == Overflow::Head && !has(parts.1, is_put);
-        let space = if is_plain { Space::Free } else { space_for(parts.1) };
-        let request = Request { overflow, space, ..usual };
+        let request = Request { overflow, space: space_for(store, parts.1), ..usual };
         match attempt(store, &request, parts, Instant::now()) {
             Err(again) if again.error.is_disk_full() => failure = again,
             Err(again) if again.error.is_too_large() => failure.awaits_reclamation = false,
@@ -151,13 +148,18 @@ fn write_other_form<'a>(
     Err(failure)
 }
 
-/// A batch may borrow space if it compacts, cleans or deletes, and has no entries.
-fn space_for(changes: &[&[&Item]]) -> Space {
-    let borrows = !has(changes, is_append) && has(changes, |item| !is_put(item));
-    if borrows { Space::Borrowed } else { Space::Free }
+/// A batch may borrow space if it drops entries, cleans or deletes, and has no entries.
+fn space_for(store: &Store, changes: &[&[&Item]]) -> Space {
+    let frees = |item: &Item| match item.change {
+        Change::Command(Command::Compact { index }) => store
+            .find(item.region)
+            .is_some_and(|it| it.group.state().indexes().next().is_some_and(|first| first < index)),
+        _ => !is_put(item),
+    };
+    if !has(changes, is_append) && has(changes, frees) { Space::Borrowed } else { Space::Free }
 }
 
-fn has(changes: &[&[&Item]], is_such: fn(&Item) -> bool) -> bool {
+fn has(changes: &[&[&Item]], is_such: impl Fn(&Item) -> bool) -> bool {
     changes.iter().copied().flatten().any(|item| is_such(item))
 }
 
@@ -214,14 +216,15 @@ fn attempt<'a>(
     Ok((ticket, announcement))
 }
 
-/// Writes one step of cleaning the companion of a locked region.
+/// Moves records of a locked region to the end of its companion: those of a step of cleaning, and those
+/// that make its head too long.
 ///
 /// # Errors
 /// Those of a write.
-pub(crate) fn clean_step(store: &Store, region: &Region, step: &CleaningStep) -> Result<()> {
+pub(crate) fn relocate(store: &Store, region: &Region, step: Option<&CleaningStep>) -> Result<()> {
     let (batch, payloads) = Default::default();
-    let request =
-        Request { step: Some(step), space: Space::Borrowed, ..usual(store, &batch, &payloads) };
+    let space = if step.is_some() { Space::Borrowed } else { Space::FreeNow };
+    let request = Request { step, space, ..usual(store, &batch, &payloads) };
     let written = attempt(store, &request, (std::slice::from_ref(region), &[&[]]), Instant::now());
     store.review(region);
     written.map(drop).map_err(|failure| failure.error)

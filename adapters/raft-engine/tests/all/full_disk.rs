@@ -380,21 +380,58 @@ fn a_write_on_a_full_disk_cleans_only_some_of_many_companions_unless_it_would_be
 #[test]
 fn the_oldest_values_of_many_regions_can_be_deleted_from_a_disk_that_they_have_filled() {
     const REGION_COUNT: u64 = 2000;
-    for value_len in [1000, 200, 40].into_iter().take(budget(1, 3)) {
+    for (value_len, compacts) in
+        [(1000, false), (1000, true), (200, false)].into_iter().take(budget(2, 3))
+    {
         let fs = SimFs::new(1);
         let engine = open_large(&fs);
-        let entries: Vec<_> = (0..REGION_COUNT).map(|id| (id, append(1..4, 20))).collect();
+        let entries: Vec<_> = (0..REGION_COUNT)
+            .flat_map(|id| [(id, append(1..4, 20)), (id, put("vote", 1, 20))])
+            .collect();
         model::write(&engine, &entries, false).unwrap();
         fs.set_capacity(Some(64 << 20));
         let key = |number: u64| format!("{number:015}");
         let write = |number, op| model::write(&engine, &[(number % REGION_COUNT, op)], false);
-        let count = (0..).find(|&n| is_full(&write(n, put(&key(n), 1, value_len)))).unwrap();
+        let is_refused = |number, len| {
+            // These compactions drop nothing.
+            let ops =
+                [put(&key(number), 1, len)].into_iter().chain(compacts.then_some(Op::Compact(1)));
+            let ops: Vec<_> = ops.map(|op| (number % REGION_COUNT, op)).collect();
+            is_full(&model::write(&engine, &ops, false))
+        };
+        let count = (0..).find(|number| is_refused(*number, value_len)).unwrap();
+        (0..REGION_COUNT).for_each(|id| _ = write(id, put("vote", 2, 21)).unwrap());
+        // Short puts must not take the space of deletions either.
+        (count..).find(|number| is_refused(*number, 30)).unwrap();
         for number in 0..count / 2 {
             write(number, Op::Delete(key(number).into()))
                 .unwrap_or_else(|error| panic!("{value_len}: {number} of {count}: {error}"));
         }
         write(0, append(4..5, 20_000)).unwrap();
     }
+}
+
+#[test]
+fn a_purge_shortens_the_heads_that_a_full_disk_has_lengthened() {
+    let fs = SimFs::new(1);
+    let engine = open_large(&fs);
+    let mut expected = Model::default();
+    (2..10).for_each(|id| expected.write(&engine, &[(id, put("large", 1, 5000))]));
+    for ids in [2..6, 6..10] {
+        take_free_space(&fs);
+        for len in [50_000, 1000] {
+            let next = || engine.last_index(1).map_or(1, |last| last + 1);
+            while model::write(&engine, &[(1, append(next()..next() + 1, len))], false).is_ok() {}
+        }
+        // Together, they take most of what all heads may grow by.
+        ids.for_each(|id| expected.write(&engine, &[(id, put("a", 1, 3500))]));
+        fs.set_capacity(None);
+        engine.purge_expired_files().unwrap();
+    }
+    assert!(companions(&fs).iter().all(|(_, len)| *len > 8500));
+    let mut found = Model::read(&open_large(&fs.kill_image()));
+    found.0.remove(&1);
+    assert!(found == expected);
 }
 
 #[test]

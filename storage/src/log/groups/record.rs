@@ -179,7 +179,6 @@ impl PartList {
 }
 
 #[doc(hidden)]
-#[expect(clippy::missing_errors_doc, reason = "they are those of the public counterparts")]
 impl Groups {
     /// Returns `None` if the key is unknown, or the group is corrupt.
     #[must_use]
