@@ -183,7 +183,7 @@ impl Companion {
         (ops, updates): (&mut Batch, &mut Vec<Update>),
     ) -> Option<CompanionLink> {
         let mut state = self.state;
-        let map = Some(&self.map).filter(|_| !context.drops_all);
+        let map = (!context.drops_all).then_some(&self.map);
         state.replacements = state.replacements.wrapping_add(context.replaces.into());
         if context.drops_all {
             (state.first, state.totals) = (state.end, Totals::default());
