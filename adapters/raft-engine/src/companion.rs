@@ -6,9 +6,17 @@
 //!
 //! INVARIANT: nothing changes here before the log has a batch, so a failed write needs no undo.
 
-use std::{collections::HashMap, mem};
+use std::{
+    collections::HashMap,
+    mem,
+    sync::{Mutex, PoisonError, Weak},
+};
 
-use hardlog::{Batch, Class, Entry, Groups, LogReader, internal::Group, types::META_LEN_MAX};
+use hardlog::{
+    Batch, Class, Entry, Groups, Index, LogReader,
+    internal::{Group, lock_unpoisoned},
+    types::META_LEN_MAX,
+};
 use hardlog_adapter_core::key_values::{
     CompanionLink, Contents, Map, OWNER_SLOT, Put, Record, Records, Replay, Totals, Trailer,
 };
@@ -16,7 +24,6 @@ use hardlog_adapter_core::key_values::{
 use crate::{
     Error, Result,
     garbage::{GarbageIndex, Rank},
-    scan::{self, LongScans},
 };
 
 pub(crate) struct Companion {
@@ -70,6 +77,17 @@ pub(crate) struct Context<'a> {
     pub(crate) has_entries: bool,
     pub(crate) step: Option<&'a CleaningStep>,
 }
+
+/// A scan that reads the map in several parts; see `scan`.
+pub(crate) struct LongScan {
+    /// The companion's key, and the end of its entries at the start of the scan.
+    pub(crate) start: (u64, Index),
+    /// The puts of that time which the map no longer has.
+    pub(crate) removed: Mutex<Map>,
+}
+
+/// The long scans of a companion, which may have ended.
+pub(crate) type LongScans = Mutex<Vec<Weak<LongScan>>>;
 
 /// One change of a companion in memory.
 pub(crate) enum Update {
@@ -239,10 +257,10 @@ impl Companion {
             match update {
                 Update::Clear => {
                     dropped = mem::take(&mut self.map);
-                    scan::keep(&mut self.scans, dropped.iter());
+                    keep(&mut self.scans, dropped.iter());
                 }
-                Update::Insert(put) => scan::keep(&mut self.scans, self.map.replace(put).iter()),
-                Update::Remove(put) => scan::keep(&mut self.scans, self.map.take(&put).iter()),
+                Update::Insert(put) => keep(&mut self.scans, self.map.replace(put).iter()),
+                Update::Remove(put) => keep(&mut self.scans, self.map.take(&put).iter()),
                 Update::Finish(state) => {
                     self.state = state;
                     self.pass.take_if(|pass| pass.end <= state.first);
@@ -264,6 +282,16 @@ impl State {
     const fn exact(&self) -> Contents {
         Contents::Exact { first: self.first, end: self.end, digest: self.totals.digest }
     }
+}
+
+/// Hands the puts that leave a map to the scans that still need them.
+fn keep<'a>(scans: &mut LongScans, puts: impl Iterator<Item = &'a Put> + Clone) {
+    scans.get_mut().unwrap_or_else(PoisonError::into_inner).retain(|scan| {
+        let Some(scan) = scan.upgrade() else { return false };
+        let older = puts.clone().filter(|put| put.index < scan.start.1);
+        lock_unpoisoned(&scan.removed).extend(older.cloned());
+        true
+    });
 }
 
 /// Continues a replay, and skips the unreadable entries. Returns an error that the log does not count

@@ -16,6 +16,7 @@ use hardlog::{
     types::META_LEN_MAX,
 };
 use hardlog_adapter_core::key_values::{Contents, HEAD_LEN_MAX, HEAD_SLOT, Header, Record};
+use smallvec::SmallVec;
 
 use crate::{
     Command, Error, LogBatch, Result,
@@ -82,7 +83,7 @@ pub(crate) struct Encoded<'a> {
 }
 
 /// The records of a region, each with whether it has its place in the head already.
-type RecordList<'a> = smallvec::SmallVec<(Record<'a>, bool), 8>;
+type RecordList<'a> = SmallVec<(Record<'a>, bool), 8>;
 
 impl<'a> Encoded<'a> {
     /// Adds the changes of a locked region. Returns the lowest index that they write. Without changes,
@@ -98,8 +99,10 @@ impl<'a> Encoded<'a> {
         items: &[&Item],
     ) -> Result<Index> {
         let state = region.group.state();
-        let head = head_of(&state);
+        let head = SmallVec::<u8, 64>::from_slice_copy(&head_of(&state));
         let mut indexes = state.indexes();
+        // It would keep old segments open while the creation of a companion waits for space.
+        drop(state);
         let mut first_appended = NO_INDEX;
         let mut context = Context { step: request.step, ..Context::default() };
         let mut records = RecordList::new();

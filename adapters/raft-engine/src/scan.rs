@@ -6,14 +6,14 @@
 use std::{
     cmp::Ordering,
     ops::{Bound, RangeBounds},
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex},
 };
 
 use hardlog::{Index, internal::lock_unpoisoned};
 use hardlog_adapter_core::key_values::{Map, Put, Record};
 
 use crate::{
-    companion::Companion,
+    companion::{Companion, LongScan},
     region::{Region, records_of},
 };
 
@@ -22,27 +22,6 @@ const PART_LEN: usize = 64;
 
 /// The keys that a scan has yet to visit.
 pub(crate) type Keys<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-
-/// A scan that needs more than one part.
-pub(crate) struct LongScan {
-    /// The companion's key, and the end of its entries at the start of the scan.
-    start: (u64, Index),
-    /// The puts of that time which the map no longer has.
-    removed: Mutex<Map>,
-}
-
-/// The long scans of a companion, which may have ended.
-pub(crate) type LongScans = Mutex<Vec<Weak<LongScan>>>;
-
-/// Hands the puts that leave a map to the scans that still need them.
-pub(crate) fn keep<'a>(scans: &mut LongScans, puts: impl Iterator<Item = &'a Put> + Clone) {
-    scans.get_mut().unwrap_or_else(|it| it.into_inner()).retain(|scan| {
-        let Some(scan) = scan.upgrade() else { return false };
-        let older = puts.clone().filter(|put| put.index < scan.start.1);
-        lock_unpoisoned(&scan.removed).extend(older.cloned());
-        true
-    });
-}
 
 pub(crate) struct Scan<'a> {
     region: Region,

@@ -45,7 +45,7 @@ pub(crate) enum GapImpact {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GapAttribution {
     /// The sequence number of each live group's last write.
-    last_write: HashMap<GroupNumber, u64, foldhash::fast::RandomState>,
+    last_write: HashMap<GroupNumber, u64, foldhash::fast::FixedState>,
     /// The groups that have a row in the latest State or were created after it.
     rows: BTreeSet<GroupNumber>,
     gaps: Vec<LostRange>,
