@@ -99,7 +99,7 @@ impl<'a> Encoded<'a> {
         items: &[&Item],
     ) -> Result<Index> {
         let state = region.group.state();
-        let head = SmallVec::<u8, 64>::from_slice_copy(&head_of(&state));
+        let head = SmallVec::<u8, 64>::from(&head_of(&state)[..]);
         let mut indexes = state.indexes();
         // It would keep old segments open while the creation of a companion waits for space.
         drop(state);
