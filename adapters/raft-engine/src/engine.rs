@@ -3,7 +3,7 @@
 mod open;
 
 use std::{
-    fmt, iter,
+    fmt,
     marker::PhantomData,
     ops::{Bound, Range},
     sync::Arc,
@@ -272,15 +272,16 @@ impl<F: FileSystem> Engine<F> {
         let len_before = vec.len();
         let fetched = match state {
             Some(state) if indexes.contains(&begin) && end <= indexes.end => {
-                let mut entries = state.entries(begin..end, max_size as u64);
-                // The iterator would read the entry after a long one to learn its length.
-                let mut is_full = false;
-                iter::from_fn(|| {
-                    let entry = if is_full { None } else { entries.next() }?;
-                    is_full = entry.as_ref().is_ok_and(|entry| entry.payload.len() > max_size);
-                    Some(entry)
-                })
-                .try_for_each(|entry| decode::<M, C>(region_id, entry).map(|it| vec.push(it)))
+                let mut fetched = Ok(());
+                for entry in state.entries(begin..end, max_size as u64) {
+                    // The iterator would read the entry after a long one to learn its length.
+                    let is_last = entry.as_ref().is_ok_and(|entry| entry.payload.len() > max_size);
+                    fetched = decode::<M, C>(region_id, entry).map(|it| vec.push(it));
+                    if is_last || fetched.is_err() {
+                        break;
+                    }
+                }
+                fetched
             }
             _ if !indexes.is_empty() && begin < indexes.start => Err(Error::EntryCompacted),
             Some(state) if !head_of(&state).is_empty() => Err(Error::EntryNotFound),

@@ -19,7 +19,8 @@ use hardlog::{
 
 use crate::{Error, Result};
 
-/// Stands for no entry in an announcement, and for all of a region in a read.
+/// Higher than any index. A batch without entries gives it as its first index, and a read that
+/// depends on the whole region gives it as its last.
 pub(crate) const NO_INDEX: Index = Index::MAX;
 
 /// A synced batch that is about to be written, or may not be durable.

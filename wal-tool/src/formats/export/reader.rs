@@ -144,7 +144,7 @@ impl Lines<'_> {
         let base64 = Base64(number::decode_base64(text).filter(|_| row == "entry")?);
         self.line.clear();
         let id = EntryId { index, term, tag };
-        push_entry(&mut self.line, id, |line| number::base64_into(line, &base64.0)).ok()?;
+        push_entry(&mut self.line, id, &base64.0).ok()?;
         Some(Row::Entry { index, term, tag, base64 })
     }
 

@@ -54,7 +54,7 @@ impl<'a> LineWriter<'a> {
 
     /// Writes a [`Row::Entry`]. This is the hot path, so it avoids building a JSON value.
     pub(crate) fn entry(&mut self, id: EntryId, payload: &[u8]) -> io::Result<()> {
-        push_entry(&mut self.line, id, |line| number::base64_into(line, payload))?;
+        push_entry(&mut self.line, id, payload)?;
         self.flush_if_full(BUFFER)
     }
 
@@ -84,14 +84,14 @@ impl<'a> LineWriter<'a> {
     }
 }
 
-/// Appends the line of a [`Row::Entry`], whose payload `push_base64` appends.
+/// Appends the line of a [`Row::Entry`].
 pub(super) fn push_entry(
     line: &mut Vec<u8>,
     EntryId { index, term, tag }: EntryId,
-    push_base64: impl FnOnce(&mut Vec<u8>),
+    payload: &[u8],
 ) -> io::Result<()> {
     line.extend_from_slice(b"{\"base64\":\"");
-    push_base64(line);
+    number::base64_into(line, payload);
     writeln!(line, "\",\"index\":{index},\"row\":\"entry\",\"tag\":{tag},\"term\":{term}}}")
 }
 
