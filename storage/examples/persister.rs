@@ -24,7 +24,8 @@ impl Persister {
         match log.data_loss() {
             None => {}
             // A power cut has torn the last write. If the disk can be trusted, it was never synced.
-            Some(DataLoss::UnprovenTail) => drop(log.acknowledge_loss()?),
+            // A full disk may refuse the call, which must not stop the start.
+            Some(DataLoss::UnprovenTail) => drop(log.acknowledge_loss()),
             Some(_) => {
                 let advice = "the log has lost synced data, so this node must not vote";
                 return Err(std::io::Error::other(advice).into());

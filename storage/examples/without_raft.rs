@@ -19,11 +19,11 @@ fn run(dir: &str, init: bool, backup_dir: Option<&str>) -> Result<()> {
     }
     let (mut log, report) = Log::open(dir, Options::new())?;
     println!("{report}");
-    if log.data_loss() == Some(DataLoss::UnprovenTail) {
-        log.acknowledge_loss()?; // the open dropped a torn write
-    }
-    if log.data_loss().is_some() {
-        return Err(format!("synced records may be missing; run wal-tool verify {dir}").into());
+    match log.data_loss() {
+        None => {}
+        // The open dropped a torn write. Continue even if a full disk refuses this call.
+        Some(DataLoss::UnprovenTail) => drop(log.acknowledge_loss()),
+        _ => Err(format!("synced records may be missing; run wal-tool verify {dir}"))?,
     }
 
     // Replay the records that were not trimmed. The range can start at any of them, and the

@@ -166,7 +166,6 @@ impl matrix::Client for Log {
     }
 
     fn install(&mut self, id: EntryId) {
-        advance_term(self, id.term).unwrap();
         save_snapshot(self, id, b"state").unwrap();
     }
 
@@ -182,6 +181,45 @@ impl matrix::Client for Log {
 #[test]
 fn after_any_single_fault_the_advice_keeps_or_names_every_entry() {
     matrix::run::<Log>();
+}
+
+#[test]
+fn a_node_starts_after_a_torn_write_although_trims_have_used_up_the_room_for_votes() {
+    const CAPACITY: Option<u64> = Some(2 << 20);
+    let disk = SimFs::new(1);
+    disk.set_capacity(CAPACITY);
+    let mut log = start_on(&disk, true);
+    while log.append_commands(1, vec!["x"; 100]).is_ok() {}
+    for first in 2.. {
+        log.trim_prefix(first).unwrap();
+        log.sync().unwrap();
+        if log.save_term(first).is_err() {
+            break;
+        }
+    }
+    let mut rng = Rng::new(1);
+    let torn = loop {
+        let first = log.first_log_index();
+        log.trim_prefix(first + 1).unwrap();
+        if let (torn, true) = cut_power(&disk, &mut rng) {
+            break torn;
+        }
+        log.sync().unwrap();
+    };
+    torn.set_capacity(CAPACITY);
+    let mut log = start_on(&torn, false);
+    assert_eq!(log.data_loss(), Some(DataLoss::UnprovenTail), "the disk was not full");
+    let (next, term) = (log.next_log_index(), log.hard_state().term);
+    log.trim_prefix(next).unwrap();
+    assert!(may_vote(&log));
+    vote(&mut log, term + 1, 1).unwrap();
+}
+
+#[test]
+fn a_snapshot_of_a_later_term_raises_the_term() {
+    let mut log = start_on(&SimFs::new(1), true);
+    save_snapshot(&mut log, EntryId::new(5, 3), b"state").unwrap();
+    assert_eq!(log.hard_state().term, 3);
 }
 
 #[test]

@@ -44,7 +44,8 @@ impl Log {
     /// to `quarantine/`; to continue from the newest one instead, run `wal-tool repair` first.
     ///
     /// # Errors
-    /// `Full`, `Io`, `Poisoned`.
+    /// `Io`, `Poisoned`. `Full` if a vote would not fit either. Trims may still fit, so do not end the
+    /// program for that.
     pub fn acknowledge_loss(&mut self) -> Result<Ticket> {
         self.write(Batch::new().acknowledge_loss())
     }

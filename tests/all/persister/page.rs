@@ -7,14 +7,16 @@ fn start(dir: &Path, is_first_start: bool) -> Result<Log> {
     let (mut log, report) = Log::open(dir, Options::new())?;
     println!("{report}");
     if log.data_loss() == Some(DataLoss::UnprovenTail) {
-        log.acknowledge_loss()?; // a power cut has torn a write that was never synced
+        // A power cut has torn a write that was never synced. A full disk may refuse this call,
+        // but the node must still start, because only its trims can free space.
+        _ = log.acknowledge_loss();
     }
     Ok(log)
 }
 
 /// Whether the node may vote and campaign. It may not once synced data is lost.
 fn may_vote(log: &Log) -> bool {
-    log.data_loss().is_none()
+    matches!(log.data_loss(), None | Some(DataLoss::UnprovenTail))
 }
 
 /// Call this before granting a vote, and before requesting votes.
@@ -65,6 +67,9 @@ fn save_snapshot(log: &mut Log, id: EntryId, state: &[u8]) -> Result<()> {
     let older = log.snapshot_mark().map(|mark| mark.id.index);
     if older >= Some(id.index) {
         return Ok(()); // the current snapshot is at least as new
+    }
+    if id.term > log.hard_state().term {
+        log.save_term(id.term)?; // a log must not have entries of a later term than its own
     }
     let mut writer = log.snapshots().begin(id, b"metadata, such as the membership")?;
     writer.write_all(state)?;
