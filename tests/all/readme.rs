@@ -80,6 +80,10 @@ fn the_example_without_raft_replays_its_records_and_its_backup_needs_an_acknowle
     assert!(run(&["copy"]).stderr.starts_with(b"synced records may be missing"));
     let (mut copy, _) = hardlog::Log::open(temp_dir.path().join("copy"), hardlog::Options::new())
         .expect("the backup should open");
+    let copy_dir = hardlog::fs::DiskFs::new(temp_dir.path().join("copy"));
+    let second = hardlog::fs::DiskFs::new(temp_dir.path().join("second"));
+    let second = hardlog::backup::backup(&copy_dir, &second, &mut |_| {}).expect("a second backup");
+    assert!(second.report.to_string().contains("a loss of synced data"), "{}", second.report);
     copy.acknowledge_loss().expect("the loss should be acknowledged");
     copy.close().expect("the backup should close");
     assert_eq!(replayed(&["copy"]).last().map(String::as_str), Some(r#"4: b"put b 2""#));

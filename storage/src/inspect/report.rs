@@ -474,6 +474,9 @@ impl fmt::Display for VerifyReport {
                 write!(f, ", {errors} errors, {warnings} warnings; {worst}")
             }
             (None, Some(trouble)) => write!(f, "; {trouble}"),
+            _ if self.data_loss() > Some(DataLoss::UnprovenTail) => {
+                write!(f, "; a loss of synced data is recorded, which wal-tool verify explains")
+            }
             _ if self.quick => write!(f, ", a quick check found no problems"),
             _ if self.unauthenticated => write!(f, ", no problems found without the key"),
             _ if self.cached => write!(f, ", no problems found through the page cache"),
