@@ -188,6 +188,9 @@ impl Out {
     /// A command is never split, because a shell would run the halves separately. If a command is
     /// too long for a line, its parenthesised note is dropped.
     pub(crate) fn next(&mut self, commands: &[String]) -> io::Result<()> {
+        if commands.is_empty() {
+            return Ok(());
+        }
         let first = "  next: ";
         let width = COLUMNS - number::columns(first);
         let without_note = |command: &String| match command.rsplit_once("   (") {

@@ -165,7 +165,12 @@ pub(crate) fn write(dir: &Path, manifest: &Manifest) -> Result<(), Failure> {
 
 pub(crate) fn read(path: &Path) -> Result<Manifest, Failure> {
     let failed = |e: &dyn std::fmt::Display| Failure::Io(format!("read {}: {e}", path.display()));
-    let found = fs::symlink_metadata(path).map_err(|e| failed(&e))?;
+    let found = fs::symlink_metadata(path).map_err(|e| {
+        failed(&format!(
+            "{e}; name a directory that wal-tool backup has created. To restore a backup that the \
+             library has made, copy it with its tmp directory"
+        ))
+    })?;
     if !found.is_file() {
         return Err(failed(&"not a backup manifest"));
     }

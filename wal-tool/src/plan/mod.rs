@@ -108,13 +108,13 @@ impl<'a> PlanCommand<'a> {
             outside(backup)?;
             outside_snapshots(dir, backup)?;
         }
+        if location::backup_dir(dir) != dir {
+            return Err(Failure::Refused(format!("cannot change {}: {IN_BACKUP}", dir.display())));
+        }
         if !apply_options.apply {
             let plan = planned(&*disk, request, out)?;
             show(&plan, self, &*disk, out)?;
             return Ok(plan.outcome.code());
-        }
-        if location::backup_dir(dir) != dir {
-            return Err(Failure::Refused(format!("cannot change {}: {IN_BACKUP}", dir.display())));
         }
         let digest = match &apply_options.plan_digest {
             Some(digest) => digest.clone(),

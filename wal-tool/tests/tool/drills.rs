@@ -84,11 +84,19 @@ fn a_restored_log_votes_only_after_the_step_that_the_tool_prints() {
     assert_eq!(json(home, "verify log")["advice"], "start");
     // The backup itself must stay as it is.
     assert!(output_of(home, "verify backup").contains("wal-tool restore backup NEW-DIR"));
-    let refused = tool(home, "acknowledge-loss backup/log");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("part of a backup"), "{refused:?}");
+    for (command, why) in [
+        ("acknowledge-loss backup/log", "part of a backup"),
+        ("truncate backup/log --after 595", "part of a backup"),
+        ("restore log other", "name a directory that wal-tool backup has created"),
+    ] {
+        let refused = tool(home, command);
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(why), "{refused:?}");
+    }
     let vote = |dir: &str| Log::open(home.join(dir), logs::options())?.0.save_vote(99, 1);
     assert!(vote("second").is_err());
     assert_eq!(json(home, "verify second")["advice"], "replace");
+    let printed = output_of(home, "backup second fourth");
+    assert!(printed.contains("copied") && !printed.contains("next:"), "{printed}");
     // The step works both before and after the first open.
     for dir in ["second", "third"] {
         apply(home, &format!("acknowledge-loss {dir}"));
