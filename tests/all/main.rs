@@ -25,7 +25,6 @@
 //! | `model` | The format model loses no data, and needs each of its rules |
 //! | `persister` | The persister of the API reference runs a cluster through power cuts |
 //! | `readme` | The README's example runs, and the manual's links are valid |
-//! | `released` | A program written for the first release still compiles and runs |
 //! | `repair` | A repair drops exactly what its plan names, and can be interrupted |
 //! | `single_faults` | No procedure returns wrong data or hides a loss after one fault |
 //! | `snapshot_marks` | No order of marks and trims, and no lost snapshot, needlessly costs the state |

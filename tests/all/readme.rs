@@ -99,6 +99,14 @@ fn the_error_for_an_oversized_entry_names_its_option() {
 }
 
 #[test]
+fn a_reader_can_be_used_within_catch_unwind() {
+    let temp_dir = tempfile::tempdir().expect("a temporary directory should be created");
+    let log = hardlog::Log::create(&temp_dir, hardlog::Options::new());
+    let reader = log.expect("the log should be created").reader();
+    assert_eq!(std::panic::catch_unwind(|| reader.first_log_index()).ok(), Some(1));
+}
+
+#[test]
 fn the_library_page_lists_every_metric_of_the_engine() {
     let root = hardlog_tests::repository();
     let source = text(&root, Path::new("storage/src/metrics.rs"));

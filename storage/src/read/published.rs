@@ -10,6 +10,7 @@ use std::{
     any::Any,
     collections::BTreeSet,
     fmt,
+    panic::AssertUnwindSafe,
     path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
@@ -115,8 +116,8 @@ pub(crate) struct PublishedLog {
     owner: Mutex<Owner>,
     /// Set once the uncommitted entries that an open has found were searched for faulty ones.
     pub(crate) checked: OnceLock<()>,
-    /// See `Group::attachment`.
-    pub(crate) attachment: OnceLock<Box<dyn Any + Send + Sync>>,
+    /// See `Group::attachment`. The wrapper keeps `LogReader` unwind safe, which never uses this.
+    pub(crate) attachment: AssertUnwindSafe<OnceLock<Box<dyn Any + Send + Sync>>>,
     /// The mode of the codec. Reads treat a section of any other mode as corrupt.
     pub(crate) mode: Mode,
     /// The application's ID for the group. 0 for group 0.
@@ -148,7 +149,7 @@ impl PublishedLog {
             writer_position: AtomicUsize::new(0),
             owner: Mutex::new(Some(Weak::new())),
             checked: OnceLock::new(),
-            attachment: OnceLock::new(),
+            attachment: AssertUnwindSafe::default(),
             faulty: FaultyEntries::default(),
         }
     }
