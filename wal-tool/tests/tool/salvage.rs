@@ -338,7 +338,11 @@ fn a_damaged_backup_is_restored_before_it_is_repaired() {
         text(&tool(home, "verify saved").stdout).contains("    wal-tool restore saved NEW-DIR")
     );
     let before = tree(&home.join("saved"));
-    apply(home, "repair saved/log");
+    for command in ["repair saved/log", "repair saved/log --apply --plan-digest 0123456789abcdef"] {
+        let refused = tool(home, command);
+        assert_eq!(code(&refused), 6, "{refused:?}");
+        assert!(text(&refused.stderr).contains("part of a backup"), "{refused:?}");
+    }
     assert!(tree(&home.join("saved")) == before);
 }
 
