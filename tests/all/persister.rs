@@ -166,6 +166,7 @@ impl matrix::Client for Log {
     }
 
     fn install(&mut self, id: EntryId) {
+        advance_term(self, id.term).unwrap();
         save_snapshot(self, id, b"state").unwrap();
     }
 
