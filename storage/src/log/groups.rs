@@ -410,7 +410,8 @@ impl Groups {
     /// batch and one sync.
     ///
     /// # Errors
-    /// `Full`, `Io`, `Poisoned`.
+    /// `Io`, `Poisoned`. `Full` if votes have used up their room. Trims may still fit, so do not end
+    /// the program for that.
     pub fn acknowledge_loss(&self) -> Result<()> {
         let _changing = self.begin_change()?;
         let wal = self.engine.wal();

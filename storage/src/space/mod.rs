@@ -40,7 +40,8 @@ pub(crate) enum SpaceClass {
     Vote,
     /// A snapshot mark, or a small trim or truncation.
     Trim,
-    /// A group removal, a large trim, or a step that the log needs to delete files or stay durable.
+    /// A group removal, a large trim, the default log's acknowledgement of a loss, or a step that the
+    /// log needs to delete files or stay durable.
     Reclaim,
     /// Live entries of an old segment.
     Rewrite,
