@@ -282,7 +282,9 @@ fn invariants(code: Code) -> Explanation {
             "The term in the hard state is lower than the term of an entry. A hard state update \
              was lost, or the application did not save it.",
             "The node might vote twice in one term.",
-            "Do not let the node vote. Replace it under a new id.",
+            "Do not let the node vote. Replace it under a new id. If this is the only copy, run \
+             wal-tool repair DIR, which raises the term to that of the last entry, and records that \
+             a vote may be lost.",
         ),
     }
 }

@@ -165,12 +165,15 @@ pub(crate) fn write(dir: &Path, manifest: &Manifest) -> Result<(), Failure> {
 
 pub(crate) fn read(path: &Path) -> Result<Manifest, Failure> {
     let failed = |e: &dyn std::fmt::Display| Failure::Io(format!("read {}: {e}", path.display()));
-    let found = fs::symlink_metadata(path).map_err(|e| {
-        failed(&format!(
+    let inaccessible = |e: io::Error| match e.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => failed(&format!(
             "{e}; name a directory that wal-tool backup has created. To restore a backup that the \
              library has made, copy it with its tmp directory"
-        ))
-    })?;
+        )),
+        io::ErrorKind::PermissionDenied => failed(&format!("{e}; run wal-tool as its owner")),
+        _ => failed(&e),
+    };
+    let found = fs::symlink_metadata(path).map_err(inaccessible)?;
     if !found.is_file() {
         return Err(failed(&"not a backup manifest"));
     }
@@ -178,8 +181,9 @@ pub(crate) fn read(path: &Path) -> Result<Manifest, Failure> {
         let limit = MANIFEST_MAX >> 20;
         return Err(failed(&format!("a manifest has at most {limit} MiB; use another backup")));
     }
-    let text = fs::File::open(path).and_then(|file| io::read_to_string(decoded(file)));
-    let text = text.map_err(|e| failed(&format!("{e}; {ENCODING}")))?;
+    let file = fs::File::open(path).map_err(inaccessible)?;
+    let text =
+        io::read_to_string(decoded(file)).map_err(|e| failed(&format!("{e}; {ENCODING}")))?;
     let version: Version =
         serde_json::from_str(&text).map_err(|e| failed(&format!("{e}; {ENCODING}")))?;
     if version.schema.as_deref() != Some(SCHEMA) {

@@ -139,3 +139,16 @@ fn a_stray_file_does_not_decide_the_owner_of_new_files() {
         assert_eq!(fs::metadata(&path).expect("read the metadata").uid(), OWNER, "{path:?}");
     }
 }
+
+#[test]
+fn a_backup_that_its_user_cannot_read_is_not_called_incomplete() {
+    let Some(home) = set_up("true") else { return };
+    let home = home.path();
+    succeed(home, "backup log backup");
+    for private in ["backup/manifest.json", "backup"] {
+        let script = format!("chmod -R a+rX backup; chmod go= {private}");
+        assert!(Command::new("sh").args(["-ec", &script]).current_dir(home).status().is_ok());
+        let output = run_as(AS_OTHER, home, "restore backup new");
+        assert!(text(&output.stderr).contains("run wal-tool as its owner"), "{output:?}");
+    }
+}
