@@ -411,6 +411,45 @@ fn the_oldest_values_of_many_regions_can_be_deleted_from_a_disk_that_they_have_f
     }
 }
 
+/// The log cannot tell these puts from votes, so they can leave deletions nothing to borrow.
+#[test]
+fn deletions_resume_after_short_puts_have_taken_their_space() {
+    const REGION_COUNT: u64 = 1000;
+    const LARGE: u64 = REGION_COUNT;
+    let fs = SimFs::new(1);
+    let engine = open_large(&fs);
+    let write = |id, op| model::write(&engine, &[(id, op)], false);
+    (1..150).for_each(|index| _ = write(LARGE, append(index..index + 1, 50_000)).unwrap());
+    (0..REGION_COUNT).for_each(|id| _ = write(id, append(1..4, 20)).unwrap());
+    let capacity = Some(32 << 20);
+    fs.set_capacity(capacity);
+    let key = |number: u64| format!("{number:015}");
+    let is_refused =
+        |number, len| is_full(&write(number % REGION_COUNT, put(&key(number), 1, len)));
+    let count = (0..).find(|number| is_refused(*number, 1000)).unwrap();
+    (count..count + 10 * REGION_COUNT).for_each(|number| _ = is_refused(number, 30));
+    let delete = |engine: &Engine, number| {
+        model::write(engine, &[(number % REGION_COUNT, Op::Delete(key(number).into()))], false)
+    };
+    let first = (0..count / 2).find(|number| is_full(&delete(&engine, *number)));
+    let first = first.expect("the puts have left room for all deletions");
+    engine.sync().unwrap();
+    for remedy in [Some(Op::Compact(u64::MAX)), Some(Op::Clean), None] {
+        let fs = fs.kill_image();
+        fs.set_capacity(capacity);
+        let engine = open_large(&fs);
+        assert!(is_full(&delete(&engine, first)));
+        match remedy.clone() {
+            Some(op) => _ = model::write(&engine, &[(LARGE, op)], false).unwrap(),
+            None => fs.set_capacity(Some(40 << 20)),
+        }
+        for number in first..count / 2 {
+            delete(&engine, number).unwrap_or_else(|error| panic!("{remedy:?} {number}: {error}"));
+            assert_eq!(engine.get(number % REGION_COUNT, key(number).as_bytes()), None);
+        }
+    }
+}
+
 #[test]
 fn a_purge_shortens_the_heads_that_a_full_disk_has_lengthened() {
     let fs = SimFs::new(1);
