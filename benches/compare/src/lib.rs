@@ -4,5 +4,4 @@
 pub mod groups;
 pub mod store;
 pub mod table;
-pub mod timeline;
 pub mod work;

@@ -46,9 +46,6 @@ struct Args {
     /// The MiB of data in disturbed and sealed (default: 1024).
     #[arg(long, value_parser = positive::<u64>)]
     mib: Option<u64>,
-    /// Write the latency plots of disturbed to this directory.
-    #[arg(long)]
-    plots: Option<PathBuf>,
     #[command(flatten)]
     plan: PlanArgs,
 }
@@ -72,13 +69,13 @@ fn main() -> ExitCode {
 }
 
 fn run(args: Args) -> Result<()> {
-    let Args { quick, load, mib, threads, plots, .. } = args;
+    let Args { quick, load, mib, threads, .. } = args;
     let mut plan = Plan { prefill_bytes: 0, quick, load, ..Plan::new(&args.dir) }.with(args.plan);
     if quick {
         plan.timing.span.get_or_insert(QUICK_SPAN);
     }
     let kinds = if args.stores.is_empty() { ALL.to_vec() } else { args.stores };
-    let comparison = Comparison { plan, kinds, mib, threads, plots };
+    let comparison = Comparison { plan, kinds, mib, threads };
     let mut tables = Vec::new();
     for (_, work) in if args.only.is_empty() { &WORKS[..] } else { &args.only } {
         for table in work(&comparison)? {

@@ -1,10 +1,7 @@
 //! The comparisons of single logs. Except for `disturbed`, their workloads are those of
 //! `hardlog_benches::measure`, and these modules turn the results into tables.
 
-use std::{
-    io::{self, Write},
-    path::PathBuf,
-};
+use std::io::{self, Write};
 
 use hardlog_benches::{measure::Plan, shape::Shape};
 
@@ -25,8 +22,6 @@ pub struct Comparison {
     pub mib: Option<u64>,
     /// The numbers of threads for group commit.
     pub threads: Vec<usize>,
-    /// The directory that receives plots.
-    pub plots: Option<PathBuf>,
 }
 
 impl Comparison {

@@ -6,7 +6,6 @@
 //! show in a percentile. The tables therefore include the maximum.
 
 use std::{
-    path::Path,
     thread,
     time::{Duration, Instant},
 };
@@ -26,28 +25,23 @@ use super::{Comparison, note};
 use crate::{
     store::{Result, named},
     table::{ResultTable, Row},
-    timeline::{self, Timeline},
 };
 
 mod subjects;
 
 const DEFAULT_SHAPE: Shape = Shape { count: 1, len: 4 << 10 };
 
-/// One round of one contender.
-struct Round {
-    /// The undisturbed phase, the trim and the snapshot.
-    phases: [Trial; 3],
-    timeline: Timeline,
-}
+/// One round of one contender: the undisturbed phase, the trim and the snapshot.
+struct Round([Trial; 3]);
 
 impl AsRef<Trial> for Round {
     fn as_ref(&self) -> &Trial {
-        &self.phases[0]
+        &self.0[0]
     }
 }
 
 /// Runs the workload on the raw disk, hardlog and raft-engine. Returns one table per phase and
-/// batch shape, and writes the plots if the plan has a directory for them.
+/// batch shape.
 ///
 /// # Errors
 /// Returns any store or I/O error.
@@ -71,9 +65,6 @@ pub fn run(of: &Comparison) -> Result<Vec<ResultTable>> {
                 &all,
             ));
         }
-        if let Some(dir) = &of.plots {
-            plot(dir, shape, &all)?;
-        }
     }
     Ok(tables)
 }
@@ -83,69 +74,56 @@ fn one(plan: &Plan, create: Create, mib: u64, payloads: &[Bytes]) -> Result<Roun
     let subject = &*create(scratch.path(), mib)?;
     // Let the subject finish its background work after the fill.
     thread::sleep(plan.span() / 4);
-    let file = subject.commit(payloads)?;
-    let timeline = Timeline::default();
-    let mut writer = Writer { subject, payloads, started: Instant::now(), file, timeline };
+    subject.commit(payloads)?;
+    let writer = Writer { subject, payloads };
     let undisturbed = writer.commit_for(plan.span())?;
     let trim = writer.commit_during("trim", || subject.trim())?;
     writer.commit_for(plan.span() / 4)?;
     let snapshot = writer.commit_during("snapshot", || subject.snapshot(mib))?;
-    writer.commit_for(plan.span() / 4)?;
-    Ok(Round { phases: [undisturbed, trim, snapshot], timeline: writer.timeline })
+    Ok(Round([undisturbed, trim, snapshot]))
 }
 
 /// Commits to a subject and records every commit.
 struct Writer<'a> {
     subject: &'a dyn Subject,
     payloads: &'a [Bytes],
-    started: Instant,
-    /// The result of the latest [`Subject::commit`].
-    file: u64,
-    timeline: Timeline,
 }
 
 impl Writer<'_> {
-    fn commit_for(&mut self, span: Duration) -> Result<Trial> {
+    fn commit_for(&self, span: Duration) -> Result<Trial> {
         let end = Instant::now() + span;
         self.commit_until(|| Instant::now() >= end)
     }
 
     /// Commits for as long as `disturb` runs on another thread.
     fn commit_during(
-        &mut self,
-        name: &'static str,
+        &self,
+        name: &str,
         disturb: impl FnOnce() -> Result<()> + Send,
     ) -> Result<Trial> {
-        let start = self.started.elapsed().as_secs_f64();
         thread::scope(|scope| {
             let disturbance = scope.spawn(disturb);
             let trial = self.commit_until(|| disturbance.is_finished())?;
             disturbance.join().map_err(|_| format!("the {name} thread panicked"))??;
-            self.timeline.periods.push((name, start..start + trial.seconds));
             Ok(trial)
         })
     }
 
     /// Commits at least once, and then until `is_done` returns `true`.
-    fn commit_until(&mut self, is_done: impl Fn() -> bool) -> Result<Trial> {
-        let (start, mut samples) = (self.started.elapsed(), Samples::default());
+    fn commit_until(&self, is_done: impl Fn() -> bool) -> Result<Trial> {
+        let (start, mut samples) = (Instant::now(), Samples::default());
         while samples.is_empty() || !is_done() {
-            let at = self.started.elapsed();
-            let file = self.subject.commit(self.payloads)?;
-            let took = self.started.elapsed() - at;
-            samples.push(took);
-            self.timeline.commits.push((at.as_secs_f64(), took.as_secs_f64() * 1e3));
-            if file > std::mem::replace(&mut self.file, file) {
-                self.timeline.rotations.push(at.as_secs_f64());
-            }
+            let at = Instant::now();
+            self.subject.commit(self.payloads)?;
+            samples.push(at.elapsed());
         }
-        Ok(Trial::of(samples, (self.started.elapsed() - start).as_secs_f64()))
+        Ok(Trial::of(samples, start.elapsed().as_secs_f64()))
     }
 }
 
 fn table(name: String, phase: usize, all: &[(&'static str, Vec<Round>)]) -> ResultTable {
     let rows = all.iter().map(|(name, rounds)| {
-        let trials: Vec<Trial> = rounds.iter().map(|round| round.phases[phase].clone()).collect();
+        let trials: Vec<Trial> = rounds.iter().map(|round| round.0[phase].clone()).collect();
         let mut cells = vec![
             format!("{:.2}", median_of(&trials, |trial| trial.seconds)),
             format!("{:.0}", median_of(&trials, Trial::rate)),
@@ -153,23 +131,9 @@ fn table(name: String, phase: usize, all: &[(&'static str, Vec<Round>)]) -> Resu
         let at = |part| time(median_of(&trials, |trial| trial.samples.percentile(part)));
         cells.extend([0.5, 0.99, 0.999, 1.0].map(at));
         let tail = |trial: &Trial| trial.samples.percentile(0.999);
-        let ratio = |round: &Round| tail(&round.phases[phase]) / tail(&round.phases[0]);
+        let ratio = |round: &Round| tail(&round.0[phase]) / tail(&round.0[0]);
         Row { name, cells, ratios: rounds.iter().map(ratio).collect() }
     });
     let columns = &["seconds", "writes/s", "p50", "p99", "p99.9", "max"];
     ResultTable { name, columns, ratio: "p99.9 ÷ undisturbed", rows: rows.collect() }
-}
-
-/// Plots one round of each contender: the round whose slowest commit is the median of all rounds.
-fn plot(dir: &Path, shape: Shape, all: &[(&'static str, Vec<Round>)]) -> Result<()> {
-    let slowest = |timeline: &Timeline| timeline.commits.iter().map(|c| c.1).fold(0.0, f64::max);
-    let panels = all.iter().map(|(name, rounds)| {
-        let mut timelines: Vec<_> = rounds.iter().map(|round| &round.timeline).collect();
-        timelines.sort_by(|a, b| slowest(a).total_cmp(&slowest(b)));
-        (*name, timelines[timelines.len() / 2])
-    });
-    let title = format!("{shape} + sync: slowest commit per interval (▲ new log file)");
-    std::fs::create_dir_all(dir)?;
-    let path = dir.join(format!("latency-{}.svg", shape.word()));
-    timeline::write(&path, &title, &panels.collect::<Vec<_>>())
 }

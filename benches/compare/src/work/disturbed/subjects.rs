@@ -33,9 +33,8 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A log that one thread commits to while another thread disturbs it.
 pub(super) trait Subject: Sync {
-    /// Appends `payloads` and waits until they are durable. Returns a number that increases when
-    /// the log starts a new file.
-    fn commit(&self, payloads: &[Bytes]) -> Result<u64>;
+    /// Appends `payloads` and waits until they are durable.
+    fn commit(&self, payloads: &[Bytes]) -> Result<()>;
 
     /// Trims all entries, and returns once their files are deleted or recycled.
     fn trim(&self) -> Result<()>;
@@ -86,14 +85,14 @@ impl Hardlog {
 }
 
 impl Subject for Hardlog {
-    fn commit(&self, payloads: &[Bytes]) -> Result<u64> {
+    fn commit(&self, payloads: &[Bytes]) -> Result<()> {
         let mut log = lock(&self.log);
         let indexed = (log.next_log_index()..).zip(payloads);
         let entries: Vec<_> = indexed.map(|(i, bytes)| Entry::new(i, 1, bytes.clone())).collect();
-        let (ticket, segment) = (log.append(&entries)?, log.incarnation());
+        let ticket = log.append(&entries)?;
         drop(log);
         self.syncer.wait(ticket)?;
-        Ok(segment)
+        Ok(())
     }
 
     fn trim(&self) -> Result<()> {
@@ -146,14 +145,13 @@ impl RaftEngine {
 }
 
 impl Subject for RaftEngine {
-    fn commit(&self, payloads: &[Bytes]) -> Result<u64> {
+    fn commit(&self, payloads: &[Bytes]) -> Result<()> {
         let next = self.engine.last_index(REGION).map_or(1, |last| last + 1);
         let entries: Vec<_> = (next..).zip(payloads).map(|(i, bytes)| entry(i, bytes)).collect();
         let mut batch = lock(&self.batch);
         batch.add_entries::<Entries>(REGION, &entries)?;
         self.engine.write(&mut batch, true)?;
-        // The used size is the number of log files times their nominal size.
-        Ok(self.engine.get_used_size() as u64)
+        Ok(())
     }
 
     fn trim(&self) -> Result<()> {
@@ -189,14 +187,14 @@ impl Raw {
 }
 
 impl Subject for Raw {
-    fn commit(&self, payloads: &[Bytes]) -> Result<u64> {
+    fn commit(&self, payloads: &[Bytes]) -> Result<()> {
         let mut file = lock(&self.file);
         match payloads {
             [only] => file.append(only)?,
             _ => file.append(&payloads.concat())?,
         }
         file.sync()?;
-        Ok(0)
+        Ok(())
     }
 
     fn trim(&self) -> Result<()> {
