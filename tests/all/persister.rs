@@ -17,7 +17,7 @@ use std::{
 };
 
 use hardlog::{
-    Batch, DataLoss, Entry, EntryId, Error, Options, Result,
+    Batch, Class, DataLoss, Entry, EntryId, Error, Options, Result,
     fs::sim::{Model, Rng, SimFs},
 };
 use hardlog_effort::payloads::Payloads;
@@ -207,24 +207,25 @@ fn a_node_starts_after_a_torn_write_although_trims_have_used_up_the_room_for_vot
         }
         log.sync().unwrap();
     };
-    for uses_up_small_trims in [false, true] {
-        let disk = torn.kill_image();
-        disk.set_capacity(CAPACITY);
-        let opened = hardlog::Log::open_on(Arc::new(disk.clone()), simulated(Options::new()));
-        let mut log = opened.unwrap().0;
-        while uses_up_small_trims && log.trim_prefix(log.first_log_index() + 1).is_ok() {}
-        assert_eq!(log.data_loss(), Some(DataLoss::UnprovenTail));
-        let (next, term) = (log.next_log_index(), log.hard_state().term);
-        assert!(matches!(log.save_term(term + 1), Err(Error::Full { .. })));
-        log.close().unwrap();
+    torn.set_capacity(CAPACITY);
+    let mut log = start_on(&torn, false);
+    assert_eq!(log.data_loss(), None);
+    let (next, term) = (log.next_log_index(), log.hard_state().term);
+    assert!(matches!(log.save_term(term + 1), Err(Error::Full { .. })));
 
-        let mut log = start_on(&disk, false);
-        assert_eq!(log.data_loss(), None, "{uses_up_small_trims}");
-        // Without a loss, the call must not take the room of the large trims.
-        assert!(matches!(log.acknowledge_loss(), Err(Error::Full { .. })));
-        log.trim_prefix(next).unwrap();
-        vote(&mut log, term + 1, 1).unwrap();
-    }
+    // Acknowledgements must not take the room of large trims, however many power cuts need one.
+    while log.acknowledge_loss().is_ok() {}
+    log.sync().unwrap();
+    let mut batch = Batch::new();
+    log.write(batch.trim_prefix(next).save_meta(1, Class::Ordered, vec![1; COMMAND_LEN])).unwrap();
+    let (torn, is_torn) = cut_power(&torn, &mut rng);
+    assert!(is_torn);
+    torn.set_capacity(CAPACITY);
+    let mut log = start_on(&torn, false);
+    assert_eq!(log.data_loss(), Some(DataLoss::UnprovenTail));
+    log.trim_prefix(next).unwrap();
+    assert!(may_vote(&log));
+    vote(&mut log, term + 1, 1).unwrap();
 }
 
 #[test]

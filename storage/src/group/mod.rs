@@ -208,12 +208,13 @@ impl PlannedBatch {
             if effect.needs_marker(part) {
                 self.marker = Some(Vec::new());
             }
-            // A program may trim only after it has acknowledged a torn write. Many groups would use
-            // up the room of the trims, so this applies only to the default log.
-            let ends_loss =
-                matches!(parts, [GroupOps { ops: [Op::AcknowledgeLoss], number: 0, .. }])
-                    && before.state.data_loss().is_some();
-            let class = if part.is_destroyed || ends_loss { SpaceClass::Reclaim } else { class };
+            let class = match parts {
+                _ if part.is_destroyed => SpaceClass::Reclaim,
+                // A program may trim only after it has acknowledged a torn write. Many groups would
+                // use up the room of the trims, so this applies only to the default log.
+                [GroupOps { ops: [Op::AcknowledgeLoss], number: 0, .. }] => SpaceClass::Trim,
+                _ => class,
+            };
             self.space_class = self.space_class.max(class);
             self.growth += state_growth(part, &before.state, &effect.after);
             if let Cow::Owned(ops) = ops {

@@ -44,8 +44,8 @@ impl Log {
     /// to `quarantine/`; to continue from the newest one instead, run `wal-tool repair` first.
     ///
     /// # Errors
-    /// `Io`, `Poisoned`. `Full` if no trim would fit either, or in an added group if no vote would.
-    /// Trims may then still fit, so do not end the program for that.
+    /// `Io`, `Poisoned`. `Full` if a small trim would not fit either, or in an added group if a vote
+    /// would not. A large trim may still fit, so do not end the program for that.
     pub fn acknowledge_loss(&mut self) -> Result<Ticket> {
         self.write(Batch::new().acknowledge_loss())
     }

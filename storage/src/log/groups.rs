@@ -410,8 +410,8 @@ impl Groups {
     /// batch and one sync.
     ///
     /// # Errors
-    /// `Io`, `Poisoned`. `Full` if votes have used up their room. Trims may still fit, so do not end
-    /// the program for that.
+    /// `Io`, `Poisoned`. `Full`, although a large trim may still fit, so do not end the program for
+    /// that.
     pub fn acknowledge_loss(&self) -> Result<()> {
         let _changing = self.begin_change()?;
         let wal = self.engine.wal();

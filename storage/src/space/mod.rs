@@ -38,10 +38,9 @@ pub(crate) const SEGMENT_LEN_LIMIT: u64 = 4000 << 20;
 pub(crate) enum SpaceClass {
     /// Hard state, metadata, a new group or an open.
     Vote,
-    /// A snapshot mark, or a small trim or truncation.
+    /// A snapshot mark, a small trim or truncation, or the default log's acknowledgement of a loss.
     Trim,
-    /// A group removal, a large trim, the default log's acknowledgement of a loss, or a step that the
-    /// log needs to delete files or stay durable.
+    /// A group removal, a large trim, or a step that the log needs to delete files or stay durable.
     Reclaim,
     /// Live entries of an old segment.
     Rewrite,
