@@ -283,7 +283,7 @@ fn invariants(code: Code) -> Explanation {
              was lost, or the application did not save it.",
             "The node might vote twice in one term.",
             "Do not let the node vote. Replace it under a new id. If this is the only copy, run \
-             wal-tool repair DIR, which raises the term to that of the last entry, and records that \
+             wal-tool repair DIR, which raises the term to that of the last entry, and says whether \
              a vote may be lost.",
         ),
     }
