@@ -16,6 +16,10 @@ use super::system;
 const WEAK: &str = "this file system cannot flush the drive's cache, so a power failure may lose \
                     synced data; set `Options::weak_sync` to accept that";
 
+/// The error message for a file system that rejects the sync of a directory.
+const NO_DIR_SYNC: &str = "this file system cannot sync directories, so a power failure could lose \
+                           whole files; use a local file system, and copy a finished backup from there";
+
 /// The sync policy of one log.
 #[derive(Debug, Default)]
 pub(super) struct Syncs {
@@ -43,7 +47,10 @@ impl Syncs {
     /// Makes the entries of a directory durable.
     pub(super) fn dir(&self, dir: &fs::File) -> io::Result<()> {
         // DURABILITY: every directory sync of the engine goes through this call.
-        self.or_weak(system::sync_dir(dir), || fsync(dir))
+        match system::sync_dir(dir) {
+            Err(Errno::INVAL) => Err(io::Error::new(ErrorKind::Unsupported, NO_DIR_SYNC)),
+            synced => self.or_weak(synced, || fsync(dir)),
+        }
     }
 
     fn or_weak(
@@ -63,6 +70,13 @@ impl Syncs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_system_that_cannot_sync_directories_is_named_as_the_cause() {
+        let refused = Syncs::default().dir(&fs::File::open("/proc").unwrap()).unwrap_err();
+        assert!(refused.to_string().contains("cannot sync directories"), "{refused}");
+    }
 
     #[test]
     fn a_file_system_without_a_full_sync_is_refused_unless_that_is_allowed() {
