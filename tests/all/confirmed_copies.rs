@@ -154,5 +154,6 @@ fn replaced_entries_without_terms_return_only_with_the_slots_of_their_time() {
         let plan = hardlog::repair::plan(&fs, &RepairOptions::default()).unwrap();
         let rewind = hardlog::repair::Step::Rewind(1, 20, changes_slot.into());
         assert!(plan.steps.contains(&rewind), "{:?}", plan.steps);
+        assert_eq!(plan.slots_doubtful, changes_slot);
     }
 }

@@ -198,7 +198,7 @@ impl Planner<'_> {
             plan.is_trim_uncovered = is_uncovered && repair_options.keep_from.is_some();
             plan.is_start_lost = is_uncovered && repair_options.keep_from.is_none();
             plan.vows_doubtful = rebuilt.vows_doubtful;
-            plan.slots_doubtful = rebuilt.slots_doubtful;
+            plan.slots_doubtful = rebuilt.may_have_older_slots();
             plan.unproven = rebuilt.unproven;
             plan.hopeless = rebuilt.hopeless.clone();
             if plan.hopeless.is_some() {

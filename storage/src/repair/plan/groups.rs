@@ -134,13 +134,13 @@ impl Plan {
         let Some(group) = at.ok().map(|at| &mut self.groups[at]) else { return };
         group.rebuilt = result.is_ok();
         group.obstacle = result.err();
-        if let Ok(LogPlan { state, loss, trimmed, slots_doubtful, replaced_from, .. }) = result {
+        if let Ok(plan @ LogPlan { state, loss, trimmed, replaced_from, .. }) = result {
             group.fate = state.maybe_lost.map_or(GroupOutcome::Kept, |_| GroupOutcome::Doubtful);
             group.window = (state.first, state.next);
             group.loss = loss.filter(|_| key != self.group);
             group.trimmed = *trimmed;
             group.data_loss = state.data_loss();
-            group.slots_doubtful = *slots_doubtful;
+            group.slots_doubtful = plan.may_have_older_slots();
             group.replaced_from = *replaced_from;
         }
     }

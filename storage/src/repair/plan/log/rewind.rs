@@ -4,13 +4,20 @@
 
 use std::borrow::Cow;
 
-use super::LogPlanner;
+use super::{LogPlan, LogPlanner};
 use crate::{
     assess::AssessedLog,
     batch::{Class, slots::Slots},
     clients::losses::RECOVERY_SLOT,
     repair::Step,
 };
+
+impl LogPlan {
+    /// Returns whether a slot may have an older value, through the damage or through the rewind.
+    pub(in crate::repair::plan) const fn may_have_older_slots(&self) -> bool {
+        self.slots_doubtful || matches!(self.rewind_step, Some(Step::Rewind(_, _, 1..)))
+    }
+}
 
 impl LogPlanner<'_> {
     /// Keeps the suspect entries that precede the first gap in `log`, if that is possible.
