@@ -18,7 +18,7 @@ use hardlog::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::decoded;
+use super::{abridged, check_strings, decoded};
 use crate::{
     base::{
         exit::{DAMAGED, Failure},
@@ -97,9 +97,10 @@ impl Manifest {
         match identities(found).symmetric_difference(&identities(&self.files())).next() {
             None => Ok(()),
             Some((name, ..)) => Err(Failure::Damaged(format!(
-                "the backup has changed since it was made: {name} does not match {}, so it cannot \
+                "the backup has changed since it was made: {} does not match {}, so it cannot \
                  be restored; use another backup, or copy this one's `log` directory and repair \
                  the copy",
+                abridged(name),
                 path.display()
             ))),
         }
@@ -168,7 +169,7 @@ pub(crate) fn read(path: &Path) -> Result<Manifest, Failure> {
     let inaccessible = |e: io::Error| match e.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => failed(&format!(
             "{e}; name a directory that wal-tool backup has created. To restore a backup that the \
-             library has made, copy it with its tmp directory"
+             library has made, copy the whole directory"
         )),
         io::ErrorKind::PermissionDenied => failed(&format!("{e}; run wal-tool as its owner")),
         _ => failed(&e),
@@ -184,14 +185,16 @@ pub(crate) fn read(path: &Path) -> Result<Manifest, Failure> {
     let file = fs::File::open(path).map_err(inaccessible)?;
     let text =
         io::read_to_string(decoded(file)).map_err(|e| failed(&format!("{e}; {ENCODING}")))?;
-    let version: Version =
-        serde_json::from_str(&text).map_err(|e| failed(&format!("{e}; {ENCODING}")))?;
+    let changed = |why: String| {
+        let path = path.display();
+        Failure::Damaged(format!("{path} has changed since it was made: {why}; use another backup"))
+    };
+    check_strings(&text, &[]).map_err(changed)?;
+    let version: Version = serde_json::from_str(&text)
+        .map_err(|e| failed(&format!("{}; {ENCODING}", abridged(&e))))?;
     if version.schema.as_deref() != Some(SCHEMA) {
         return Err(failed(&"not a backup manifest, or an unsupported version of one"));
     }
     // Not through `Value`, which can take a hundred times the memory of its text.
-    serde_json::from_str(&text).map_err(|e| {
-        let path = path.display();
-        Failure::Damaged(format!("{path} has changed since it was made: {e}; use another backup"))
-    })
+    serde_json::from_str(&text).map_err(|e| changed(abridged(&e)))
 }

@@ -150,6 +150,8 @@ fn a_missing_parent_of_the_output_is_named() {
 #[cfg(target_os = "linux")]
 #[test]
 fn oversized_manifests_and_lines_are_refused_within_1_gib() {
+    const LONG_FIELD: &str = r#"{ $0 export n1 | head -1; printf '{"index":"'
+        head -c 100M /dev/zero | tr '\0' '\177'; echo '"}'; } | $0 import new"#;
     let home = drills::set_up(&[("n1", logs::healthy())]);
     let rows = r#"{"a":0},"#.repeat(2 << 20);
     let manifest = format!(r#"{{"schema":"wal-tool.manifest/1","files":[{rows}0]}}"#);
@@ -158,11 +160,53 @@ fn oversized_manifests_and_lines_are_refused_within_1_gib() {
     for (script, exit, cause) in [
         ("$0 restore kept new", 3, "missing field"),
         ("truncate -s 65M kept/manifest.json; $0 restore kept new", 4, "at most 64 MiB"),
+        (LONG_FIELD, 6, "a field of 104857600 bytes"),
         ("$0 export n1 | head -1 >rows; truncate -s 2G rows; $0 import new rows", 6, "zero byte"),
     ] {
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", &format!("ulimit -v 1048576; {script}"), crate::TOOL]);
         let output = shell.current_dir(&home).output().expect("the shell runs");
         assert!(code(&output) == exit && text(&output.stderr).contains(cause), "{output:?}");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_long_value_in_any_field_is_refused_with_a_short_message() {
+    let home = drills::set_up(&[("n1", logs::healthy())]);
+    let home = home.path();
+    for line in ["backup n1 kept", "export n1 -o rows", "snapshot export n1 -o snapshot"] {
+        assert_eq!(code(&tool(home, line)), 0, "{line}");
+    }
+    for (file, line) in [
+        ("rows", "import new rows --segment-size 65536"),
+        ("snapshot", "snapshot import new snapshot"),
+        ("kept/manifest.json", "restore kept new"),
+    ] {
+        let whole = fs::read_to_string(home.join(file)).expect("read the file");
+        let mut seen = std::collections::BTreeSet::new();
+        for (at, _) in whole.match_indices("\":") {
+            let (before, after) = whole.split_at(at + 2);
+            let key = whole[..at].rsplit('"').next().expect("the key has a start");
+            // The key has the same meaning only within one kind of line.
+            let kind = &before[before.rfind('\n').map_or(0, |end| end + 1)..];
+            if !seen.insert((kind.split('"').nth(1), key)) {
+                continue;
+            }
+            // Below and above the limit of a field. An error would escape each of these characters.
+            for long in ["\x7f".repeat(4000), "\x7f\\\"".repeat(20_000)] {
+                let changed = format!("{before}\"{long}\",\"{long}\":{after}");
+                fs::write(home.join(file), changed).expect("write the file");
+                let output = tool(home, line);
+                // These values, and the schema of the last line, are only for other readers.
+                let is_last_schema = key == "schema" && after.lines().count() == 1;
+                let is_unused = ["log", "verdict"].contains(&key) || is_last_schema;
+                let is_unused = is_unused && long.len() == 4000;
+                assert!(is_unused || [3, 4, 6].contains(&code(&output)), "{key}: {output:?}");
+                assert!(output.stderr.len() < 1200, "{file}: {key}: {}", output.stderr.len());
+                drop(fs::remove_dir_all(home.join("new")));
+            }
+        }
+        assert!(seen.len() > 5, "{seen:?}");
     }
 }

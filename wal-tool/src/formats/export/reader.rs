@@ -2,9 +2,11 @@
 //! editors and mail programs make. Only one line is held in memory at a time.
 //!
 //! It accepts LF, CRLF and CR line endings, a byte order mark and UTF-16, and ignores key order and
-//! spacing within a line. It limits the length of a line and the number of its values.
+//! spacing within a line. It limits the length of a line and of its fields, and the number of its
+//! values.
 
 use std::{
+    borrow::Cow,
     fs,
     io::{self, BufRead, Read, Write},
     path::Path,
@@ -18,7 +20,7 @@ use serde_json::Value;
 use super::{End, Opening, Row, writer::push_entry};
 use crate::{
     base::{exit::Failure, number},
-    formats::decoded,
+    formats::{abridged, check_strings, decoded},
     report::json::{Base64, Crc},
 };
 
@@ -28,6 +30,9 @@ const LINE_MAX: u64 = 48 << 20;
 const ENTRY_LINE_MAX: u64 = 684 << 20;
 /// The most JSON values in a line. A parsed value takes far more memory than its text.
 const VALUES_MAX: usize = 4096;
+/// The keys whose strings are stored data, and so have no limit of their own. In an opening, `meta`
+/// is an array.
+const DATA_KEYS: [&str; 2] = ["base64", "meta"];
 /// The UTF-8 byte order mark.
 const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
 
@@ -106,42 +111,50 @@ impl Lines<'_> {
     }
 
     pub(crate) fn opening(&mut self) -> Result<Opening, Failure> {
-        match self.next(LINE_MAX)? {
+        match self.next(&DATA_KEYS[..1])? {
             row if row["schema"].is_string() => self.parse(row),
             _ => Ok(Opening::Unknown),
         }
     }
 
     pub(crate) fn row(&mut self) -> Result<Row, Failure> {
-        let row = self.next(LINE_MAX)?;
+        let row = self.next(&DATA_KEYS)?;
         self.parse(row)
     }
 
     /// Like [`Self::row`], where an entry may follow.
     pub(crate) fn row_of_log(&mut self) -> Result<Row, Failure> {
-        let has_newline = self.read(ENTRY_LINE_MAX)?;
+        let has_newline = self.read(ENTRY_LINE_MAX, &DATA_KEYS)?;
         if let Some(entry) = self.plain_entry() {
             return Ok(entry);
+        }
+        if self.line.len() as u64 > LINE_MAX {
+            return Err(match has_newline {
+                true => self.over_limit(&format!("{} MiB and is no valid entry", LINE_MAX >> 20)),
+                false => self.invalid("the export is truncated"),
+            });
         }
         let row = self.value(has_newline)?;
         self.parse(row)
     }
 
-    /// Parses the line if it is an entry without escapes or other keys. That needs no JSON value.
+    /// Parses the line if it is an entry without other keys. That needs no JSON value.
     fn plain_entry(&mut self) -> Option<Row> {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
         struct Line<'a> {
-            base64: &'a str,
+            #[serde(borrow)]
+            base64: Cow<'a, str>,
             index: u64,
-            row: &'a str,
+            row: String,
             tag: u64,
             term: u64,
         }
         // serde would also take an array for the struct.
-        let object = Some(&self.line).filter(|line| line.starts_with(b"{"))?;
+        let object = Some(self.line.trim_ascii_start()).filter(|line| line.starts_with(b"{"))?;
         let Line { base64: text, index, row, tag, term } = serde_json::from_slice(object).ok()?;
-        let base64 = Base64(number::decode_base64(text).filter(|_| row == "entry")?);
+        let text = Some(text).filter(|_| row == "entry");
+        let base64 = Base64(text.and_then(|text| number::decode_base64(&text))?);
         self.line.clear();
         let id = EntryId { index, term, tag };
         push_entry(&mut self.line, id, &base64.0).ok()?;
@@ -149,7 +162,7 @@ impl Lines<'_> {
     }
 
     fn parse<T: DeserializeOwned>(&self, row: Value) -> Result<T, Failure> {
-        T::deserialize(row).map_err(|e| self.invalid(&e.to_string()))
+        T::deserialize(row).map_err(|e| self.invalid(&abridged(&e)))
     }
 
     /// Copies the `len` bytes of the following pieces into an uncommitted snapshot file.
@@ -164,13 +177,13 @@ impl Lines<'_> {
         Ok(())
     }
 
-    fn next(&mut self, len_max: u64) -> Result<Value, Failure> {
-        let has_newline = self.read(len_max)?;
+    fn next(&mut self, data_keys: &[&str]) -> Result<Value, Failure> {
+        let has_newline = self.read(LINE_MAX, data_keys)?;
         self.value(has_newline)
     }
 
     /// Reads the next line that is not blank, and returns whether it has an end.
-    fn read(&mut self, len_max: u64) -> Result<bool, Failure> {
+    fn read(&mut self, len_max: u64, data_keys: &[&str]) -> Result<bool, Failure> {
         self.checksum.update(&self.line);
         self.bytes += self.line.len() as u64;
         loop {
@@ -195,7 +208,9 @@ impl Lines<'_> {
                 self.line.drain(..UTF8_BOM.len());
             }
             if !self.line.is_empty() {
-                return Ok(has_newline);
+                let text = str::from_utf8(&self.line).map_err(|e| e.to_string());
+                let checked = text.and_then(|text| check_strings(text, data_keys));
+                return checked.map(|()| has_newline).map_err(|why| self.invalid(&why));
             }
         }
     }
