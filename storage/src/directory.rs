@@ -3,6 +3,8 @@
 //! Used by `open`, `inspect` and `repair`. Listing opens no file. While the log is in use, a
 //! listing can be stale at once: a caller that fails to open a listed file must list again.
 
+pub(crate) mod copy_mark;
+
 use std::{
     any::Any,
     collections::BTreeMap,
@@ -11,6 +13,7 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
+pub(crate) use self::copy_mark::is_backup_copy;
 pub(crate) use crate::layout::BALLAST;
 use crate::{
     entry::{EntryId, Index, Term},
@@ -60,8 +63,9 @@ pub struct Inventory {
     pub irregular: Vec<String>,
     /// The length of [`RAFT_ENGINE_MARKER`], if that file exists.
     pub(crate) marker_len: Option<u64>,
-    /// Whether [`BACKUP_MARKER`] exists.
-    pub(crate) is_backup_copy: bool,
+    /// Whether the directory is marked as a copy.
+    #[doc(hidden)]
+    pub is_backup_copy: bool,
 }
 
 /// Lists the directory of `fs`.
@@ -139,7 +143,7 @@ impl Inventory {
             (Classified::Segment(_), _) => self.irregular.push(name),
             // Every healthy log has ballast, so it is not reported as a leftover.
             (Classified::Temporary, Kind::File) if BALLAST.contains(&name.as_str()) => {}
-            (Classified::Temporary, Kind::File) if name == BACKUP_MARKER => {
+            (Classified::Temporary | Classified::Lock, Kind::File) if name == BACKUP_MARKER => {
                 self.is_backup_copy = true;
             }
             (Classified::Temporary, Kind::File | Kind::Other) => {
@@ -309,15 +313,5 @@ pub(crate) fn list(fs: &dyn Fs, dir: Dir) -> Result<Vec<DirEntry>> {
     match fs.list(dir) {
         Err(e) if e.kind() == ErrorKind::NotFound && dir != Dir::Root => Ok(Vec::new()),
         other => other.map_err(|e| Error::io("list", fs.dir_path(dir), e)),
-    }
-}
-
-/// Returns whether the directory has the marker of a backup, without listing `tmp/`.
-pub(crate) fn is_backup_copy(fs: &dyn Fs) -> Result<bool> {
-    use std::io::ErrorKind::{NotADirectory, NotFound};
-    match fs.open(Dir::Tmp, BACKUP_MARKER, crate::fs::Access::Read) {
-        Ok(_) => Ok(true),
-        Err(e) if matches!(e.kind(), NotFound | NotADirectory) => Ok(false),
-        Err(e) => Err(Error::io("look for", fs.file_path(Dir::Tmp, BACKUP_MARKER), e)),
     }
 }

@@ -35,9 +35,13 @@ pub(crate) const BALLAST: [&str; 3] = ["spare-ballast-1", "spare-ballast-2", "sp
 /// A short-lived file in `tmp/`: the replacement of a ballast file, or a probe for free space.
 pub(crate) const BALLAST_SCRATCH: &str = "spare-ballast-new";
 
-/// An empty file in `tmp/` of a backup or a restored log. The first open records a lost vote,
+/// The file that marks a backup, or any other copy of a log. The first open records a lost vote,
 /// and then deletes it.
 pub const BACKUP_MARKER: &str = "backup-copy";
+/// Its contents, for operators and for programs that skip empty files. An open looks only at the name.
+pub const BACKUP_MARKER_TEXT: &[u8] =
+    b"This hardlog directory is a copy, and may lack votes. Keep \
+    this file with its segments: without it, a node could vote twice.\n";
 
 /// The prefixes of the files that wait in `tmp/` to become segments (see `stream::file_pool`). Only
 /// earlier releases use the last.
@@ -127,7 +131,7 @@ pub fn unfinished_name(snapshot: &str, number: u64) -> String {
 /// The kind of file that a name in a log directory denotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Classified {
-    /// `LOCK` or [`RAFT_ENGINE_MARKER`], whose contents do not matter.
+    /// `LOCK`, [`RAFT_ENGINE_MARKER`] or [`BACKUP_MARKER`], whose contents do not matter.
     Lock,
     /// A segment.
     Segment(SegmentId),
@@ -163,7 +167,7 @@ pub fn classify(dir: Dir, name: &str) -> Classified {
             None => classify_unfinished(name).unwrap_or(Classified::Foreign),
         },
         Dir::Root => match name {
-            "LOCK" | RAFT_ENGINE_MARKER => Classified::Lock,
+            "LOCK" | RAFT_ENGINE_MARKER | BACKUP_MARKER => Classified::Lock,
             "tmp" | "snapshots" | "quarantine" | PEER_REPAIR_DIR | RAFT_ENGINE_GUARD => {
                 Classified::Directory
             }

@@ -113,6 +113,8 @@ fn a_backup_and_a_recovered_log_keep_the_loss() {
         let recovered = SimFs::new(3);
         let to: Arc<dyn Fs> = Arc::new(recovered.clone());
         RepairOptions::default().for_group(key).recover(&fs, &to, &options).unwrap();
+        // The mark of a copy would outweigh any loss.
+        hardlog::internal::unmark_copy(&recovered).unwrap();
         let copy = SimFs::new(2);
         backup::backup(&fs, &copy, &mut |_| {}).unwrap();
         let report = inspect::verify(&copy, VerifyOptions::new().group(key), &mut |_| {}).unwrap();

@@ -104,6 +104,9 @@ pub fn interrupt_recovery(from: &SimFs, make: Make<'_>) -> Check<CopyStats> {
         if !is_complete_copy(image, &wanted)? {
             return Ok(false);
         }
+        if image.read_file(Dir::Root, hardlog::internal::layout::BACKUP_MARKER).is_none() {
+            return Err("the recovered log opens without the mark of a copy".to_owned());
+        }
         let kept = image.names(Dir::Quarantine);
         let bytes = |name: &String| image.read_file(Dir::Quarantine, name);
         let lost = done.quarantined.iter().find(|name| {

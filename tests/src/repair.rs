@@ -224,6 +224,8 @@ pub fn recovered(fs: &SimFs, peer: Option<&SimFs>) -> Check<View> {
     if !is_clean(&done.report) {
         return Err(done.report.to_string());
     }
+    // The mark of a copy would hide which losses the recovery has recorded.
+    hardlog::internal::unmark_copy(&to).map_err(|e| e.to_string())?;
     view(&to)
 }
 

@@ -35,15 +35,15 @@ use std::{
 
 use self::{
     copy::FileLocation,
-    source::pin,
+    source::{describe_mark, pin},
     transfer::{BackupAttempt, LinkableFiles},
 };
 use crate::{
-    directory::{Inventory, list_files},
+    directory::{Inventory, copy_mark::mark_as_copy, list_files},
     error::{Error, Result},
     fs::{Dir, Fs, Uncached, reread::Reread},
     inspect::{Code, Outcome, VerifyOptions, VerifyReport, verify},
-    layout::{BACKUP_MARKER, RAFT_ENGINE_MARKER, index_name, segment_name},
+    layout::{BACKUP_MARKER, BACKUP_MARKER_TEXT, RAFT_ENGINE_MARKER, index_name, segment_name},
 };
 
 /// How often a backup tries to produce a copy that verifies.
@@ -80,12 +80,13 @@ impl CopiedFile {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Backup {
-    /// The files, in the order in which they were copied.
+    /// The files, in the order in which they were copied. The last one of a backup is the mark
+    /// that keeps it from voting, and a further copy needs it like the others.
     pub files: Vec<CopiedFile>,
     /// How many of the files were linked from an earlier backup instead of copied.
     pub shared: usize,
-    /// The state of the log. If the outcome is `Clean` or `Heals`, the copy passed a full
-    /// verification. Any other outcome means that the source is damaged, and so is the copy.
+    /// The state of the log. If the outcome is `Clean` or `Heals`, this is the full verification
+    /// of the copy. Any other outcome means that the source is damaged, and so is the copy.
     pub report: VerifyReport,
 }
 
@@ -153,7 +154,7 @@ pub fn backup_since(
     earlier: Option<BaseBackup<'_>>,
     progress: &mut dyn FnMut(&CopiedFile),
 ) -> Result<Backup> {
-    prepare_target(from, to)?;
+    let mark = prepare_target(from, to)?;
     let mut linkable = earlier.map(LinkableFiles::new);
     let mut failure = String::new();
     let device = Uncached::new(from);
@@ -175,7 +176,7 @@ pub fn backup_since(
             durable_newest: None,
         };
         let copied = transfer.run(&source);
-        let BackupAttempt { files, linked_count: shared, .. } = transfer;
+        let BackupAttempt { mut files, linked_count: shared, .. } = transfer;
         let pin_error = pin.err(); // Releases the pin.
         failure = match copied {
             Err(error) if error.is_not_found() => explain_deletion(&error, pin_error),
@@ -186,9 +187,11 @@ pub fn backup_since(
                 if let Some(why) = completeness::shortfall(&source, &copy) {
                     why
                 } else if is_usable(&copy) {
+                    progress(files.push_mut(mark));
                     let report = combine(source, copy, has_garbage);
                     return Ok(Backup { files, shared, report });
                 } else if has_seen_damage && let Some(source) = confirm_damage(from, shared)? {
+                    progress(files.push_mut(mark));
                     let report = combine(source, copy, has_garbage);
                     return Ok(Backup { files, shared, report });
                 } else {
@@ -217,12 +220,16 @@ fn confirm_damage(from: &dyn Fs, linked_count: usize) -> Result<Option<VerifyRep
     Ok((!is_usable(&source) && linked_count == 0).then_some(source))
 }
 
-/// Returns the report of a backup, which has the paths and the lock state of its `source`.
+/// Returns the report of a backup: the full verification of the `copy`, with the paths and the lock
+/// state of its `source`. That of the source is used instead if it shows damage that the copy hides,
+/// or has confirmed the damage of the copy.
 fn combine(source: VerifyReport, mut copy: VerifyReport, has_garbage: bool) -> VerifyReport {
     let cached = source.cached || copy.cached;
+    let is_lost =
+        |it: &VerifyReport| matches!(it.outcome_as_copy(), Outcome::Damaged | Outcome::NewerFormat);
+    let hides_damage = is_lost(&source) && !(is_usable(&source) && is_lost(&copy));
     // Only the copy can show whether the source's bad sectors matter.
-    let needs_copy = has_garbage || source.outcome() == Outcome::Unreadable && is_usable(&copy);
-    if !needs_copy {
+    if !has_garbage && (hides_damage || !is_usable(&copy)) {
         return VerifyReport { cached, ..source };
     }
     let VerifyReport { path, lock, is_backup_copy, .. } = source;
@@ -258,22 +265,15 @@ pub fn restore(
         files.push(copied);
         Ok(())
     })?;
+    if let Some(mark) = describe_mark(from)? {
+        progress(files.push_mut(mark));
+    }
     Ok(Backup { files, shared: 0, report: verify(to, VerifyOptions::new(), &mut |_| {})? })
 }
 
-/// Records that `fs` comes from a backup, so that its first open records a lost vote. Call this
-/// before the first segment is copied.
-pub(crate) fn mark_as_copy(fs: &dyn Fs) -> Result<()> {
-    let wrap = |e| Error::io("create", fs.file_path(Dir::Tmp, BACKUP_MARKER), e);
-    match fs.create(Dir::Tmp, BACKUP_MARKER) {
-        Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(wrap(e)),
-        // DURABILITY: no crash may leave the copy without its marker. The file is empty.
-        _ => fs.sync_dir(Dir::Tmp).map_err(wrap),
-    }
-}
-
-/// Checks that `to` is empty and outside `from`, creates it, and marks it as a copy.
-fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
+/// Checks that `to` is empty and outside `from`, creates it, and marks it as a copy. Returns the
+/// file of that mark.
+fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<CopiedFile> {
     if is_below(to.root(), from.root()) {
         let why =
             io::Error::new(io::ErrorKind::InvalidInput, "the target is inside the log directory");
@@ -291,7 +291,9 @@ fn prepare_target(from: &dyn Fs, to: &dyn Fs) -> Result<()> {
         return Err(Error::Exists { path: to.root().to_path_buf(), found: file.name });
     }
     to.make_dirs().map_err(|e| Error::io("make", to.root(), e))?;
-    mark_as_copy(to)
+    mark_as_copy(to)?;
+    let text = BACKUP_MARKER_TEXT;
+    Ok(CopiedFile::new(Dir::Root, BACKUP_MARKER, text.len() as u64, crc32fast::hash(text)))
 }
 
 fn is_usable(report: &VerifyReport) -> bool {

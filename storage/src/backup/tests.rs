@@ -46,8 +46,10 @@ fn a_backup_of_a_closed_log_is_byte_identical() {
     let mut calls = 0;
     let copied = backup(&from, &to, &mut |_| calls += 1).unwrap();
     assert_eq!(copied.files.len(), calls);
+    assert_eq!(copied.files.last().unwrap().name, BACKUP_MARKER);
     for file in &copied.files {
-        let bytes = from.read_file(file.dir, &file.name).unwrap();
+        let mark = (file.name == BACKUP_MARKER).then(|| BACKUP_MARKER_TEXT.to_vec());
+        let bytes = mark.or_else(|| from.read_file(file.dir, &file.name)).unwrap();
         assert_eq!(to.read_file(file.dir, &file.name).unwrap(), bytes, "{}", file.name);
         assert_eq!((bytes.len() as u64, crc32fast::hash(&bytes)), (file.len, file.crc));
     }

@@ -8,7 +8,7 @@
 //! | Too many sectors are unreadable to assess the log | `Replace` |
 //! | A file cannot be read, and not because of a bad sector | `RestoreAccess` |
 //! | The default log, or every added group, may have lost a vote or has lost its start | `Replace` |
-//! | The directory comes from a backup | `BackupCopy`, or `Repair` if it is damaged |
+//! | The directory is a backup or another copy | `BackupCopy`, or `Repair` if it is damaged |
 //! | A node of `hardlog-raft` lacks only what its peers can supply | `StartAndFetch` |
 //! | A log is damaged, and has its vote | `Repair` |
 //! | Some groups may have lost a vote, or have lost their start | `ReplaceGroups` |
@@ -45,8 +45,8 @@ pub enum Advice {
     RestoreAccess,
     /// Verify it with a release that can read its format.
     Upgrade,
-    /// Do not start it under its old id while its cluster runs. It comes from a backup, so it lacks
-    /// all later votes and entries.
+    /// Do not start it under its old id while its cluster runs. It is a backup or another copy, so it
+    /// lacks all later votes and entries.
     BackupCopy,
 }
 

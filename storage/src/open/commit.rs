@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use crate::{
     batch::groups::GroupNumber,
     core::WalContents,
-    directory::{Inventory, list},
+    directory::{Inventory, copy_mark::unmark_copy, list},
     entry::EntryId,
     error::{Error, Result},
     fs::{Access, Dir, DirEntry, Fs, Kind, SyncPoint},
@@ -143,12 +143,9 @@ pub(super) fn commit(
 fn remove_backup_marker(fs: &dyn Fs, read_only: Option<&str>) -> Result<()> {
     if let Some(why) = read_only {
         let why = std::io::Error::other(format!("{why}; remove that cause, and open it again"));
-        return Err(Error::io("record the loss of later votes in the backup", fs.root(), why));
+        return Err(Error::io("record the loss of later votes in the copy", fs.root(), why));
     }
-    let failed = |e| Error::io("remove", fs.file_path(Dir::Tmp, BACKUP_MARKER), e);
-    fs.unlink(Dir::Tmp, BACKUP_MARKER).map_err(failed)?;
-    // DURABILITY: the removal, before the application can acknowledge the loss.
-    fs.sync_dir(Dir::Tmp).map_err(failed)
+    unmark_copy(fs)
 }
 
 /// Adds the state of the groups and of the new segment to `report`.

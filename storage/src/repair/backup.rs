@@ -6,8 +6,8 @@
 use std::{collections::BTreeSet, io};
 
 use crate::{
-    backup::{copy::FileLocation, copy_in_order, files_in_copy_order, mark_as_copy},
-    directory::Inventory,
+    backup::{copy::FileLocation, copy_in_order, files_in_copy_order},
+    directory::{Inventory, copy_mark::mark_as_copy},
     entry::LogId,
     error::{Error, Result},
     fs::{Dir, Fs, write_full},

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use crate::{
-    backup::{copy::FileLocation, mark_as_copy},
-    directory,
+    backup::copy::FileLocation,
+    directory::{self, copy_mark::mark_as_copy},
     error::Error,
     fs::{Dir, Fs},
     inspect::{VerifyOptions, VerifyReport, verify_with_keys},
@@ -38,6 +38,10 @@ pub struct Recovered {
 /// Salvages the log in `from` into the empty directory `to`. The source is neither locked nor
 /// modified. The new log has the same log id, mode and keys. A multi-group store can only be
 /// recovered one group at a time, through [`RepairOptions::for_group`].
+///
+/// The source can still vote, so the first open of the new log records
+/// [`DataLoss::Vote`](crate::DataLoss::Vote), as for a backup. If the source was stopped before this
+/// call and never runs again, call [`Log::acknowledge_loss`](crate::Log::acknowledge_loss).
 ///
 /// # Errors
 /// `Refused` if nothing can be salvaged, or `to` is not empty;
@@ -87,9 +91,7 @@ impl RepairRequest<'_> {
             // DURABILITY: snapshots must be durable before the segments that need them are visible.
             to.sync_names(dir)?;
         }
-        if directory::list_files(from)?.is_backup_copy {
-            mark_as_copy(&**to)?;
-        }
+        mark_as_copy(&**to)?;
         let rebuild = Rebuild { plan: &plan, work, from, replica: self.repair_options.replica, to };
         rebuild.run(write.clone(), options, options.segment_size)?;
         open_once(to, work, options, lock)?;

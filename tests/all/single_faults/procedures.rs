@@ -502,7 +502,12 @@ fn recover(trial: &Trial<'_>) -> Checked {
     for &key in trial.history.models.keys().filter(|&&key| is_sampled(key)) {
         let to: Arc<dyn Fs> = Arc::new(SimFs::new(4));
         match RepairOptions::default().for_group(key).recover(&*from, &to, options) {
-            Ok(_) => drop(trial.judge_after(key, &Log::open_on(to, options.clone())?.0, true)?),
+            Ok(done) => {
+                ensure!(done.report.is_backup_copy, "the recovered log is not marked as a copy");
+                // The mark would excuse any loss.
+                hardlog::internal::unmark_copy(&*to)?;
+                trial.judge_after(key, &Log::open_on(to, options.clone())?.0, true)?;
+            }
             Err(_) if trial.fault.dir == Dir::Snapshots || trial.may_lose_votes() => {}
             Err(error) => return Err(error.into()),
         }

@@ -16,6 +16,9 @@
 //! INVARIANT: existing files are never replaced. Incomplete output never has the final name, except
 //! while an existing directory is being filled; the engine refuses to open such a partial log.
 //!
+//! INVARIANT: a log that is moved into place is marked as a copy, unless the operator has declared
+//! a move. Every command that creates a log passes [`StagedDir::commit`] or its sibling.
+//!
 //! INVARIANT: output is never created inside a log directory, where it would be lost together with
 //! the log that it may have to replace.
 
@@ -34,7 +37,8 @@ use hardlog::{
     internal::{
         StagingRole,
         layout::{Classified, STAGING_DIR, STAGING_LOCK, classify},
-        rename,
+        location::has_segment,
+        mark_as_copy, rename, shell_quote, unmark_copy,
     },
 };
 
@@ -163,7 +167,7 @@ impl StagedDir {
                 text.push_str(&format!(
                     "; it has other files beside those of an interrupted command; move them away, \
                      or, if that command's files are gone or in use, delete {}*",
-                    partial.display()
+                    shell_quote(&partial)
                 ));
             }
             return Err(Failure::Refused(text));
@@ -207,8 +211,22 @@ impl StagedDir {
         Ok(path)
     }
 
-    /// Moves the staged files into place and makes the move durable.
-    pub(crate) fn commit(mut self) -> Result<(), Failure> {
+    /// Moves the staged files into place and makes the move durable. If they are a log, it refuses
+    /// to vote, because its source can.
+    pub(crate) fn commit(self) -> Result<(), Failure> {
+        if has_segment(&self.partial) {
+            mark_as_copy(&*self.fs())?;
+        }
+        self.publish()
+    }
+
+    /// Like [`Self::commit`], for a log whose source is retired. It keeps its right to vote.
+    pub(crate) fn commit_move(self) -> Result<(), Failure> {
+        unmark_copy(&*self.fs())?;
+        self.publish()
+    }
+
+    fn publish(mut self) -> Result<(), Failure> {
         let failed = |e: io::Error| {
             Failure::Io(format!("move the output to {}: {e}", self.destination.display()))
         };

@@ -180,7 +180,7 @@ impl<'a> Plan<'a> {
         for (key, log) in self.logs.iter().take(LOGS_MAX) {
             let name = key.map_or(String::new(), |key| format!("group {key}: "));
             let loss = match log.data_loss() {
-                _ if self.is_backup_copy => "it lacks all votes and entries since the backup",
+                _ if self.is_backup_copy => "it lacks all votes and entries since it was copied",
                 Some(DataLoss::Vote) => "a vote and synced entries may be lost",
                 _ => "synced data was lost",
             };

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::{
     base::{
-        exit::{CommandResult, DAMAGED},
+        exit::{CommandResult, DAMAGED, HEALS},
         number,
         out::Out,
         staging::{self, StagedDir},
@@ -94,6 +94,10 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
             let verdict = advice::verdict(&backup.report);
             out.line(&format!("  {verdict}: this holds for the log, and for its backup."))?;
             print_damage(&backup.report, &args.dir, out)?;
+        }
+        if code == HEALS {
+            let verdict = advice::verdict(&backup.report);
+            out.line(&format!("  {verdict}; for the warnings, run {}", next::verify(&args.to)))?;
         }
         let (to, dir) = (next::shell_quote(&args.to), next::shell_quote(&args.dir));
         let program = next::program();

@@ -28,8 +28,8 @@ use std::{
 use hardlog::{
     Mode,
     fs::{Access, Dir, DiskFs, File, Fs},
-    inspect::{self, Severity, VerifyOptions, VerifyReport},
-    internal::layout::{Classified, classify},
+    inspect::{self, Outcome, Severity, VerifyOptions, VerifyReport},
+    internal::layout::{BACKUP_MARKER, BACKUP_MARKER_TEXT, Classified, classify},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ use crate::{
         staging::{self, StagedFile},
     },
     commands::{dump, groups, hex, ls, snapshot, stats, status, verify},
-    formats::archive::Archive,
+    formats::{archive::Archive, manifest::check_backup},
     input::{
         log_path::log_dir,
         options::{GroupSelector, number as parse},
@@ -135,12 +135,20 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         add_hex_dumps(args, &report, &mut tar, &mut list)?;
         files(args, &disk, &report, &mut tar, &mut list)?;
     }
-    let code = report.outcome().code();
+    let (code, verdict) = match check_backup(&args.dir, &report) {
+        Ok(()) => (report.outcome().code(), json::verdict_of(&report)),
+        Err(failure) => {
+            let (code, why) = failure.code_and_message();
+            list.left_out.push(format!("from verify.txt: {}", why.unwrap_or_default()));
+            let is_damaged = matches!(failure, Failure::Damaged(_));
+            (code, json::verdict(if is_damaged { Outcome::Damaged } else { Outcome::Unreadable }))
+        }
+    };
     let listed = |(name, len): &(String, u64)| json!({ "name": name, "len": len });
     let manifest = Contents {
         schema: "wal-tool.bundle/1",
         exit: code,
-        verdict: json::verdict_of(&report),
+        verdict,
         dir: args.dir.display().to_string(),
         file: output.display().to_string(),
         version: env!("CARGO_PKG_VERSION"),
@@ -330,6 +338,10 @@ fn files(
     list: &mut BundleListing,
 ) -> Result<(), Failure> {
     let mut remaining = args.files_max;
+    // The files can be unpacked and opened, so they are a copy like any other.
+    let mark = format!("log/{BACKUP_MARKER}");
+    tar.file(&mark, BACKUP_MARKER_TEXT)?;
+    list.files.push((mark, BACKUP_MARKER_TEXT.len() as u64));
     let mut all: Vec<(Dir, String)> = Vec::new();
     for dir in [Dir::Root, Dir::Snapshots] {
         // The verification report already lists directories that cannot be read.
@@ -371,8 +383,13 @@ fn files(
             list.left_out.push(format!("{archive_path}: the bytes from {copied_len:#x} {why}"));
         }
         remaining -= len;
-        let contents = LenientReader { file: &*file, offset: 0 }.take(copied_len);
+        let mut reader = LenientReader { file: &*file, offset: 0, read_len: 0 };
+        let contents = reader.by_ref().take(copied_len);
         tar.copy(&archive_path, len, BufReader::with_capacity(CHUNK_LEN, contents))?;
+        if let lost @ 1.. = copied_len - reader.read_len {
+            let why = "could not be read, and are replaced by zeros";
+            list.left_out.push(format!("{archive_path}: {lost} bytes {why}"));
+        }
         list.files.push((archive_path, len));
     }
     Ok(())
@@ -389,11 +406,14 @@ fn len_without_stale_data(report: &VerifyReport, dir: Dir, name: &str, len: u64)
 struct LenientReader<'a> {
     file: &'a dyn File,
     offset: u64,
+    /// How many bytes have come from the file.
+    read_len: u64,
 }
 
 impl Read for LenientReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = self.file.read_at(buffer, self.offset).unwrap_or_else(|_| {
+        let read = self.file.read_at(buffer, self.offset);
+        let len = read.inspect(|len| self.read_len += *len as u64).unwrap_or_else(|_| {
             buffer.fill(0);
             buffer.len()
         });

@@ -1,7 +1,7 @@
 //! `export`: writes the log as newline-delimited JSON, from which `import` can recreate it.
 //!
 //! An export has the log's logical contents but no physical details such as the log id, segments or
-//! salts. Exporting an imported log therefore reproduces the same text.
+//! salts. Exporting a log that was imported with `--move` therefore reproduces the same text.
 //!
 //! `--all-groups` makes two passes over the log, and sorts the entries in a temporary file, in
 //! which encrypted ones stay encrypted. If `TMPDIR` lacks twice their uncompressed size, or the
@@ -51,6 +51,9 @@ pub(crate) struct Args {
     /// Export the default log and every group. No process may have the directory open.
     #[arg(long, conflicts_with = "key")]
     pub(crate) all_groups: bool,
+    /// Export only the default log of a directory that has groups.
+    #[arg(long, conflicts_with_all = ["key", "all_groups"])]
+    pub(crate) default_log: bool,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
 }
@@ -65,6 +68,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     }
     let window = LiveEntries::with_keys(&fs, args.selector.key, keys)?;
     let report = window.report();
+    check_selected(args, report)?;
     header(report, &report.summary, &args.dir)?;
     if args.all_groups {
         check_whole(&fs, report)?;
@@ -91,22 +95,20 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     if is_damaged {
         note(&format!("the export is incomplete; run {}", next::verify(&args.dir)));
     }
-    if !args.all_groups && args.selector.key.is_none() {
-        note_omitted_groups(report, &args.dir);
-    }
     Ok(if is_damaged { DAMAGED } else { exit::CLEAN })
 }
 
-fn note_omitted_groups(report: &VerifyReport, dir: &Path) {
+/// Fails if the directory has groups, and the arguments do not say which logs to export.
+fn check_selected(args: &Args, report: &VerifyReport) -> Result<(), Failure> {
+    let is_selected = args.all_groups || args.default_log || args.selector.key.is_some();
     let keys: Vec<_> = report.added().map(|group| group.key).collect();
-    if let Some(omitted) = group_text::describe_affected(&keys) {
-        note(&format!(
-            "the export holds only the default log and omits {omitted}; pass --all-groups to \
-             include them"
-        ));
-    }
-    if let Some(hint) = group_text::hint(report, dir) {
-        note(&format!("the log is empty; {hint}"));
+    match group_text::describe_affected(&keys) {
+        Some(groups) if !is_selected => Err(Failure::Refused(format!(
+            "cannot export {} as one log: that would omit {groups}; pass --all-groups, or select \
+             one log with --group KEY or --default-log",
+            args.dir.display()
+        ))),
+        _ => Ok(()),
     }
 }
 

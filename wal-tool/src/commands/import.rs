@@ -22,8 +22,8 @@ use crate::{
         staging::StagedDir,
     },
     formats::export::{GroupsHeader, LogHeader, Opening, Row, reader::Lines},
-    input::{keys::NewLogMode, log_path::finished_path},
-    report::{group_text::describe_affected, json, next},
+    input::{keys::NewLogMode, log_path::finished_path, options::Move},
+    report::{copy::print_move_hint, group_text::describe_affected, json, next},
 };
 
 /// Bytes of entries that are buffered before they are appended.
@@ -47,6 +47,8 @@ pub(crate) struct Args {
     pub(crate) segment_size: u64,
     #[command(flatten)]
     pub(crate) mode: NewLogMode,
+    #[command(flatten)]
+    pub(crate) moved: Move,
 }
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
@@ -58,13 +60,12 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let imported = import(&mut lines, &staged.fs(), options);
     out.clear_progress();
     let entries = imported?;
-    staged.commit()?;
+    if args.moved.is_declared { staged.commit_move() } else { staged.commit() }?;
     if out.human() {
         let entries = number::count_of(entries, "entry", "entries");
         out.line(&format!("{entries} imported into {}", args.dir.display()))?;
         let also = if mode == Mode::Plain { String::new() } else { format!(" is {mode} and") };
         out.line(&format!("  The imported log{also} has a new log id."))?;
-        out.line(&format!("  next: {}", next::verify(&args.dir)))?;
     } else {
         out.object(&json!({
             "schema": "wal-tool.import/1",
@@ -73,6 +74,12 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
             "entries": entries,
             "mode": mode.to_string(),
         }))?;
+    }
+    if !args.moved.is_declared {
+        print_move_hint(out)?;
+    }
+    if out.human() {
+        out.next(&[next::verify(&args.dir)])?;
     }
     Ok(CLEAN)
 }

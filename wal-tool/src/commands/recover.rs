@@ -1,13 +1,13 @@
-//! `recover`: salvages a log into a new directory without modifying the source.
+//! `recover`: salvages a log into a new directory without modifying the data of the source.
 //!
 //! The output is staged under a `.partial` name and moved into place when it is complete.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc};
 
 use hardlog::{
-    MasterKey, Options,
-    fs::DiskFs,
-    inspect::Outcome,
+    Error, MasterKey, Options,
+    fs::{DiskFs, Fs, LockState},
+    inspect::{self, Inventory, Outcome},
     internal,
     repair::{self, Loss, Recovered, RepairOptions, Step},
 };
@@ -15,25 +15,28 @@ use serde_json::json;
 
 use crate::{
     base::{
-        exit::{self, CommandResult},
+        exit::{self, CommandResult, Failure},
         number,
-        out::{Format, Out, Style},
+        out::{Format, Out, Style, note},
         staging::{self, StagedDir},
     },
-    input::{log_path::log_dir, options::GroupSelector},
+    input::{
+        log_path::log_dir,
+        options::{GroupSelector, Move},
+    },
     plan::{
         outcome::print_advice,
         paragraph,
         text::{dropped, warnings},
     },
-    report::{advice, json},
+    report::{advice, copy::print_move_hint, json, next::shell_quote},
 };
 
 /// Copy the entries before the first damaged one to a new directory, leaving the source
 /// unchanged.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The log's directory, which is not modified.
+    /// The log's directory. Only --move modifies it, by adding the mark that keeps it from voting.
     #[arg(value_parser = log_dir())]
     pub(crate) dir: PathBuf,
     /// The new directory; it must be missing or empty.
@@ -46,6 +49,8 @@ pub(crate) struct Args {
     #[arg(long, requires = "from_replica")]
     pub(crate) plaintext: bool,
     #[command(flatten)]
+    pub(crate) moved: Move,
+    #[command(flatten)]
     pub(crate) selector: GroupSelector,
 }
 
@@ -53,6 +58,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let from = repair::retry_reads(Arc::new(DiskFs::new(&args.dir)));
     internal::check_keys(&*from, keys)?;
     staging::outside_snapshots(&args.dir, &args.output)?;
+    let moved = args.moved.is_declared.then(|| check_movable(args)).transpose()?;
     let staged = StagedDir::new(&args.output)?;
     let to = staged.fs();
     let peer =
@@ -63,15 +69,62 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         repair_options.for_group(args.selector.key).with_keys(keys).allow_plaintext(args.plaintext);
     let recovered = request.recover(&*from, &to, &Options::default());
     out.clear_progress();
-    let recovered = recovered?;
+    let mut recovered = recovered?;
     drop(to);
-    staged.commit()?;
+    if let Some(before) = &moved {
+        complete_move(args, before, staged)?;
+        recovered.report.is_backup_copy = false;
+    } else {
+        staged.commit()?;
+    }
     let code = match recovered.plan.to_accept() {
         Some(_) => exit::DAMAGED,
         None => recovered.report.outcome().code(),
     };
     print_result(&recovered, args, code, out)?;
+    if moved.is_none() && args.selector.key.is_none() {
+        print_move_hint(out)?;
+    }
     Ok(code)
+}
+
+/// Lists the source of a move. Fails unless it can hand over its right to vote.
+fn check_movable(args: &Args) -> Result<Inventory, Failure> {
+    let source = DiskFs::new(&args.dir);
+    let found = inspect::list_files(&source)?;
+    if matches!(found.lock, LockState::Held(_)) {
+        Err(Error::Locked { path: args.dir.clone(), holder: source.lock_holder() }.into())
+    } else if args.selector.key.is_some() {
+        Err(not_moved(args, "one group cannot replace the whole directory"))
+    } else if found.is_backup_copy {
+        Err(not_moved(args, "it is a copy itself, and may lack votes"))
+    } else {
+        Ok(found)
+    }
+}
+
+/// Lets the new log vote, and keeps the source from voting. `before` lists the source before it was
+/// read. It was not locked for that, because the end of a locked log counts as a write in progress.
+fn complete_move(args: &Args, before: &Inventory, staged: StagedDir) -> Result<(), Failure> {
+    let source = DiskFs::new(&args.dir);
+    // A failing disk may be read-only, and then has no lock to take.
+    let lock = source.lock();
+    let is_open = lock.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock);
+    // An open writes a new segment before any vote.
+    if is_open || inspect::list_files(&source)?.segments != before.segments {
+        return Err(not_moved(args, "a process has opened it meanwhile"));
+    }
+    staged.commit_move()?;
+    // This comes last, so that an interrupted move can be repeated.
+    if let Err(e) = internal::mark_as_copy(&source) {
+        note(&format!("warning: {e}; the old log may still vote, so never start a node on it"));
+    }
+    Ok(())
+}
+
+fn not_moved(args: &Args, why: &str) -> Failure {
+    let dir = args.dir.display();
+    Failure::Refused(format!("cannot move {dir}: {why}; repeat the command without --move"))
 }
 
 fn print_result(
@@ -127,8 +180,9 @@ fn print_result(
         );
         return paragraph("ADVICE  ", &text, out);
     }
-    if matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
-        out.paragraph("  ", &format!("to use it, move {old} away, and move {new} to its place"))?;
+    if !report.is_backup_copy && matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
+        let (old, new) = (shell_quote(&args.dir), shell_quote(&args.output));
+        out.line(&format!("  to use it, move {old} away, and move {new} to its place"))?;
     }
     print_advice(plan, report, &args.output, out)
 }

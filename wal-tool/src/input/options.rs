@@ -10,6 +10,15 @@ pub(crate) struct GroupSelector {
     pub(crate) key: Option<u64>,
 }
 
+/// Declares that a new log replaces its source.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Move {
+    /// Let the new log vote. Its source must have been stopped before it was read, and must never
+    /// run again, because the two could vote differently in one term.
+    #[arg(long = "move")]
+    pub(crate) is_declared: bool,
+}
+
 /// Parses a number whose digits may be grouped by spaces or `_`.
 pub(crate) fn number(text: &str) -> Result<u64, String> {
     let digits: String = text.chars().filter(|c| !c.is_whitespace() && *c != '_').collect();

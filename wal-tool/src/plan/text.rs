@@ -4,7 +4,9 @@ use std::{io, path::Path};
 
 use hardlog::{
     DataLoss,
+    fs::DiskFs,
     fs::LockState,
+    inspect::list_files,
     inspect::{Severity, VerifyReport},
     repair::{Loss, Plan, Step},
 };
@@ -85,7 +87,9 @@ pub(super) fn print(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io
     } else if plan.needs_recover() {
         let recover = next::command("recover", dir, GroupSelector { key: plan.group });
         out.line("  without a replica, rebuild the log in a new directory:")?;
-        out.line(&format!("    {recover} --output NEW"))?;
+        let is_original = list_files(&DiskFs::new(dir)).is_ok_and(|found| !found.is_backup_copy);
+        let moved = if is_original && plan.group.is_none() { " --move" } else { "" };
+        out.line(&format!("    {recover} --output NEW{moved}"))?;
     } else if plan.is_data_gone() {
         print_last_resort(plan, out)?;
     }

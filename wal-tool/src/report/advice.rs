@@ -27,10 +27,10 @@ use crate::{
 pub(crate) const VOTE_WARNING: &str =
     "  A vote may be lost: do not let this node vote under its old id.";
 
-const BACKUP_WARNING: &str = "It comes from a backup, and lacks all later votes and entries, so it \
+const BACKUP_WARNING: &str = "It is a copy, and lacks all later votes and entries, so it \
     refuses to vote. If a majority of the nodes survives, add a node with a new id instead. \
     Otherwise stop all other nodes permanently, and treat this as the only copy. Under openraft or \
-    raft-rs, restore this same backup for every member, and never mix backups.";
+    raft-rs, use this same copy for every member, and never mix copies.";
 
 const NO_NEW_GROUPS: &str = "The default log records a lost vote, so Groups::add fails: a group \
     with the same key may have voted, and been lost. First call acknowledge_loss on the default log, \
@@ -64,6 +64,12 @@ pub(crate) fn rescue(report: &VerifyReport, dir: &Path) -> (String, String) {
         format!("{when}, use hardlog_raft::rescue::Rescue in your own service, or run"),
         format!("hardlog-kv rescue --dir {}{key}", next::shell_quote(dir)),
     )
+}
+
+/// `hardlog-resolve DIR`, with a placeholder for the key of an encrypted log.
+fn resolve(report: &VerifyReport, dir: &Path) -> String {
+    let key = if report.key_id.is_some() { " --key-file KEY-FILE" } else { "" };
+    format!("hardlog-resolve {}{key}", next::shell_quote(dir))
 }
 
 /// The values of the JSON field `advice`.
@@ -185,7 +191,7 @@ fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::
         None => return Ok(()),
         Some(_) if backup != dir => (
             "restore it, and verify the new directory",
-            format!("wal-tool restore {} NEW-DIR", next::shell_quote(&backup)),
+            format!("{} restore {} NEW-DIR", next::program(), next::shell_quote(&backup)),
         ),
         Some(OnlyCopyStep::Rescue) => {
             let (when, command) = rescue(report, dir);
@@ -196,12 +202,11 @@ fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::
         Some(OnlyCopyStep::Acknowledge) if report.unauthenticated && report.groups.is_empty() => {
             ("this shows the next step", next::with_key("verify", dir, GroupSelector::default()))
         }
-        Some(OnlyCopyStep::Acknowledge) if has_regions(dir) && report.is_backup_copy => (
-            "accept the loss to use it",
-            format!("hardlog-resolve {} --accept-loss", next::shell_quote(dir)),
-        ),
+        Some(OnlyCopyStep::Acknowledge) if has_regions(dir) && report.is_backup_copy => {
+            ("accept the loss to use it", format!("{} --accept-loss", resolve(report, dir)))
+        }
         Some(OnlyCopyStep::Acknowledge) if has_regions(dir) => {
-            return out.paragraph("  ", "If this is the only copy, run hardlog-resolve DIR.");
+            ("this shows the choices", resolve(report, dir))
         }
         Some(OnlyCopyStep::Acknowledge) => (
             "acknowledge the loss to use what is left",
@@ -229,8 +234,7 @@ fn step_for_damage(
     if lacks_only_entries && !companions.is_empty() {
         let purpose = "this shows whether the node can start, because the damaged key-values may be \
                        obsolete, and what it loses otherwise";
-        let key = if report.key_id.is_some() { " --key-file KEY-FILE" } else { "" };
-        return (purpose, format!("hardlog-resolve {}{key}", next::shell_quote(dir)));
+        return (purpose, resolve(report, dir));
     }
     let key = match others[..] {
         [] => first,

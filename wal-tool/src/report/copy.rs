@@ -1,4 +1,4 @@
-//! Prints the progress and the result of a backup or a restore.
+//! Prints the progress and the result of a command that copies a log.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -8,9 +8,25 @@ use hardlog::{
 };
 
 use crate::{
-    base::{exit::Failure, number, out::Out},
+    base::{
+        exit::Failure,
+        number,
+        out::{Out, note},
+    },
     report::{advice, mode, next},
 };
+
+/// Says that a new log refuses to vote, and names the flag for a move.
+pub(crate) fn print_move_hint(out: &mut Out) -> std::io::Result<()> {
+    let text = "The new log is a copy, and refuses to vote. If it replaces a source that was stopped \
+                before it was read and never runs again, delete the new log, and repeat this \
+                command with --move.";
+    if out.human() {
+        return out.paragraph("  ", text);
+    }
+    note(text);
+    Ok(())
+}
 
 pub(crate) fn with_progress(
     total: u64,

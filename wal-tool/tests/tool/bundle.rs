@@ -139,7 +139,7 @@ fn a_bundle_never_contains_the_stale_part_of_a_recycled_file() {
     unpacked(home, "healthy.tar", "copy");
     let export = |dir: &str| text(&tool(home, &format!("export {dir}")).stdout).to_string();
     assert!(export("n1").lines().count() > 2);
-    assert_eq!(export("copy/bundle-n1/log"), export("n1"));
+    crate::drills::assert_is_restored_from(home, "copy/bundle-n1/log", "n1");
 
     // Without its headers, nothing shows that the file was recycled.
     let mut bytes = fs::read(&recycled[0]).expect("read the file");

@@ -24,14 +24,20 @@ fn an_export_names_the_groups_that_it_omits_and_can_move_them_all_to_a_new_key()
     old.default_log().expect("get the default log").append_commands(1, ["canary"]).expect("append");
     assert_eq!(code(&tool(home, "export old --key-file a --plaintext --all-groups")), 5);
     old.close().expect("close cleanly");
-    let message = text(&tool(home, "export old --key-file a --plaintext").stderr);
-    assert!(message.contains("omits 2 groups: 8, 7"), "{message}");
+    let refused = tool(home, "export old --key-file a --plaintext");
+    let message = text(&refused.stderr);
+    assert!(code(&refused) == 6 && message.contains("omit 2 groups: 8, 7"), "{message}");
+    let default_log = succeed(home, "export old --key-file a --plaintext --default-log");
+    assert_eq!(default_log.matches(r#""row":"entry""#).count(), 1);
 
     let export = succeed(home, "export old --key-file a --plaintext --all-groups");
     let (first_logs, _) = export.split_once("{\"key\":7").expect("group 7 has a row");
     for (input, exit) in [(first_logs, 6), (&export.repeat(2), 6), (&export, 0)] {
         fs::write(home.join("in"), input).expect("write the file");
-        assert_eq!(code(&tool(home, "import new in --key-file b --segment-size 65536")), exit);
+        assert_eq!(
+            code(&tool(home, "import new in --key-file b --segment-size 65536 --move")),
+            exit
+        );
     }
     assert!(succeed(home, "export new --key-file b --plaintext --all-groups") == export);
     assert_eq!(code(&tool(home, "verify new --key-file a")), 8);
@@ -40,6 +46,42 @@ fn an_export_names_the_groups_that_it_omits_and_can_move_them_all_to_a_new_key()
     let log = new.get(7).expect("get the group");
     assert_eq!((log.first_log_index(), log.next_log_index()), (11, 61));
     assert_eq!(log.hard_state().vote, Some(1));
+}
+
+#[test]
+fn a_copy_gets_the_verdict_that_verify_gives_it() {
+    let disks = [
+        logs::healthy(),
+        logs::obsolete_damage(),
+        logs::bad_payload(),
+        logs::bad_header(),
+        logs::bad_index(),
+        logs::bad_snapshot(),
+        logs::torn(),
+        logs::cluttered(),
+        logs::many_damaged(),
+    ];
+    for (number, disk) in disks.iter().enumerate() {
+        let home = tempfile::tempdir().expect("create a temporary directory");
+        logs::write_to(disk, &home.path().join("log"));
+        let verdict = |line: &str| {
+            let output = tool(home.path(), &format!("{line} --json")).stdout;
+            let object: serde_json::Value =
+                serde_json::from_slice(&output).expect("parse the JSON");
+            object["verdict"].as_str().map(str::to_owned)
+        };
+        for (line, checked) in [
+            ("backup log kept", "kept"),
+            ("restore kept new", "new"),
+            ("recover log --output saved", "saved"),
+            ("bundle kept -o archive", "kept"),
+        ] {
+            assert_eq!(verdict(line), verdict(&format!("verify {checked}")), "{number}: {line}");
+        }
+        // The mark is one of the files that the manifest lists.
+        fs::remove_file(home.path().join("kept/log/backup-copy")).expect("remove the file");
+        assert_eq!(verdict("bundle kept -o changed").as_deref(), Some("damaged"), "{number}");
+    }
 }
 
 #[test]

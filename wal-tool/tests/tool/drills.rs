@@ -57,12 +57,18 @@ fn a_group_whose_entries_are_dropped_is_not_reported_as_lossless() {
 /// Checks that the exports of two logs differ only in the lost vote that the first one records, and
 /// so in the checksum on their last lines.
 pub(crate) fn assert_is_restored_from(home: &Path, restored: &str, original: &str) {
-    let export = |dir: &str| {
-        let all = text(&tool(home, &format!("export {dir}")).stdout);
-        all.trim_end().rsplit_once('\n').expect("the export has several lines").0.to_owned()
+    let export = |dir: &str| text(&tool(home, &format!("export {dir}")).stdout);
+    assert_is_copy(&export(restored), &export(original));
+}
+
+/// As [`assert_is_restored_from`], for two exports. A lost vote includes the lesser losses.
+pub(crate) fn assert_is_copy(copy: &str, original: &str) {
+    let rows = |all: &str, loss: &str| {
+        let (rows, _) = all.trim_end().rsplit_once('\n').expect("the export has several lines");
+        rows.replacen(&format!("\"data_loss\":\"{loss}\","), "", 1)
     };
-    let (copy, loss) = (export(restored), "\"data_loss\":\"vote\",");
-    assert!(copy.contains(loss) && copy.replacen(loss, "", 1) == export(original));
+    assert!(copy.contains("\"data_loss\":\"vote\","));
+    assert_eq!(rows(copy, "vote"), rows(original, "synced-data"));
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn commands_show_the_selected_group() {
         let exported = text(&run(&format!("export many --group {key}")).stdout);
         assert_eq!(exported.matches("\"row\":\"entry\"").count(), last - first + 1);
         fs::write(home.path().join("lines"), &exported).expect("write the file");
-        let imported = run(&format!("import new-{key} lines"));
+        let imported = run(&format!("import new-{key} lines --move"));
         assert_eq!(code(&imported), 0, "{imported:?}");
         // The export includes the snapshot.
         let same = run(&format!("export new-{key}"));
@@ -66,7 +66,7 @@ fn commands_show_the_selected_group() {
 #[test]
 fn commands_use_the_default_log_and_suggest_the_group_option() {
     let home = set_up();
-    for arguments in ["dump many", "get many 5", "export many", "stats many"] {
+    for arguments in ["dump many", "get many 5", "stats many"] {
         let output = tool(home.path(), arguments);
         let printed = text(&output.stdout) + &text(&output.stderr);
         assert!(printed.contains("3 groups have entries: --group KEY"), "{arguments}: {printed}");
@@ -205,7 +205,15 @@ fn a_busy_directory_is_never_reported_as_damaged() {
         while next_index.load(Ordering::Relaxed) < 300 && !writer.is_finished() {
             for command in commands {
                 let output = tool(home.path(), command);
-                if code(&output) > 0 || text(&output.stdout).contains(" corrupt: ") {
+                // A backup can lack the index file of a segment that has just been sealed.
+                let lacks_index = command.starts_with("backup") && code(&output) == 1 && {
+                    let found = text(&tool(home.path(), "verify busy-backup --json").stdout);
+                    let found: Value = serde_json::from_str(&found).expect("parse the JSON");
+                    let mut all = found["findings"].as_array().into_iter().flatten();
+                    found["exit"] == 1 && all.all(|finding| finding["code"] == "W104")
+                };
+                if code(&output) > 0 && !lacks_index || text(&output.stdout).contains(" corrupt: ")
+                {
                     failures.push(format!("{command}: {output:?}"));
                 }
             }

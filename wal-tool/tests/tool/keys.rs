@@ -217,7 +217,7 @@ fn an_export_of_an_encrypted_log_needs_consent_and_can_be_imported_in_any_mode()
         ("n4", "--key-file b --key-file a", "encrypted"),
         ("n5", "--mode encrypted --compress --key-file b", "encrypted"),
     ] {
-        assert_eq!(json(home, &format!("import {name} log.json {options}"))["mode"], mode);
+        assert_eq!(json(home, &format!("import {name} log.json {options} --move"))["mode"], mode);
         assert_eq!(succeed(home, &format!("export {name} --plaintext --key-file b")), export);
         assert_eq!(contains_plaintext(&home.join(name)), mode != "encrypted", "{name}");
         sizes.push(json(home, &format!("stats {name}"))["batch_bytes"].as_u64());

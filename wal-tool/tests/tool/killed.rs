@@ -75,7 +75,8 @@ fn a_killed_import_can_be_repeated_but_a_running_one_is_left_alone() {
             if is_in_place {
                 fs::create_dir(home.join("new")).expect("create the directory");
             }
-            let import = format!("{kind}import new rows");
+            let moved = if kind.is_empty() { " --move" } else { "" };
+            let import = format!("{kind}import new rows{moved}");
             let mut child = start(home, &format!("{kind}import"), &export, staging);
             #[cfg(unix)]
             {
@@ -113,7 +114,7 @@ fn a_signal_that_is_handled_leaves_the_destination_as_protected_as_a_kill() {
             kill_process(Pid::from_child(&child), signal).expect("send the signal");
             assert!(!child.wait().expect("wait for the process").success());
             assert_no_service_starts(&home.join("new"));
-            succeed(home, "import new rows");
+            succeed(home, "import new rows --move");
             assert_eq!(succeed(home, "export new"), export);
             assert!(tree(home).keys().all(|path| !path.to_string_lossy().contains(".partial")));
         }

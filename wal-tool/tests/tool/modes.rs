@@ -189,7 +189,7 @@ fn a_replica_of_any_mode_restores_entries_and_snapshots_of_a_log_or_group() {
                 assert!(plan["loss"].is_null(), "{plan}");
                 let expected = export(home, &format!("replica {select}"));
                 assert_eq!(export(home, &format!("log {select}")), expected);
-                assert_eq!(export(home, "new"), expected);
+                crate::drills::assert_is_copy(&export(home, "new"), &expected);
                 assert_kind(home, "log", local_kind);
                 assert_kind(home, "new", local_kind);
             }
@@ -231,7 +231,7 @@ fn trim_truncate_and_recover_keep_the_mode_and_the_master_key() {
             run(home, &format!("recover log --output new {select}"), 0);
             let expected = export(home, &format!("plain {select}"));
             assert_eq!(export(home, &format!("log {select}")), expected);
-            assert_eq!(export(home, "new"), expected);
+            crate::drills::assert_is_copy(&export(home, "new"), &expected);
             if !select.is_empty() {
                 assert_eq!(export(home, "log --group 7"), export(home, "plain --group 7"));
             }
@@ -422,7 +422,12 @@ fn after_a_rotation_the_new_key_reads_and_repairs_the_older_files() {
     apply(home, "repair log --from-replica replica");
     for name in ["log", "new"] {
         let exported = tool(home, &format!("export {name} --plaintext --key-file b"));
-        assert_eq!(text(&exported.stdout), export(home, "replica"));
+        match name {
+            "new" => {
+                crate::drills::assert_is_copy(&text(&exported.stdout), &export(home, "replica"))
+            }
+            _ => assert_eq!(text(&exported.stdout), export(home, "replica")),
+        }
         assert_kind(home, name, Kind::Encrypted('b'));
     }
 }

@@ -16,7 +16,7 @@ fn status_of_a_parent_directory_lists_the_logs_in_it() {
         let printed = text(&output.stdout);
         assert_eq!(code(&output), 4, "the parent is not a log: {output:?}");
         let lines: Vec<&str> = printed.lines().collect();
-        assert_eq!(lines[0], "data is not a log, but contains 2 logs");
+        assert_eq!(lines[0], "data is not a log, but contains 2 logs; a quick check shows");
         assert_eq!(lines[1], "  'data/node 2'  101..600  CLEAN");
         assert_eq!(lines[2], "  data/node-1    101..600  CLEAN");
         assert_eq!(lines[3], "  next: wal-tool status 'data/node 2'");

@@ -78,7 +78,9 @@ fn a_repair_needs_the_exact_digest_and_loss_and_keeps_a_backup() {
     // The backup contains the original log, with hard links to its sealed segments.
     let backup = list(home.path()).into_iter().find(|path| name(path).contains("n1.backup-"));
     let backup = backup.expect("back up the log");
-    assert_eq!(file_contents(&backup), before);
+    let mut kept = file_contents(&backup);
+    assert_eq!(kept.extract_if(.., |(name, _)| name == "/backup-copy").count(), 1);
+    assert_eq!(kept, before);
     let golden =
         file_contents(&dir).into_iter().filter(|(name, _)| name.starts_with("quarantine/"));
     let golden: Vec<String> = golden.map(|(name, _)| name).collect();
@@ -348,7 +350,7 @@ fn each_modifying_command_works_on_a_group() {
     assert_eq!(code(&recovered), 0, "{recovered:?}");
     let advice = text(&recovered.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(advice.contains("must not replace store") && !advice.contains("start the node"));
-    assert_eq!(export("alone"), export("peer --group 12"));
+    crate::drills::assert_is_restored_from(home, "alone", "peer --group 12");
     let repaired = apply_planned(home, "repair store --from-replica peer");
     assert_eq!((&repaired["groups"][1]["rebuilt"], &repaired["loss"]), (&true.into(), &().into()));
     for key in [12, 40] {

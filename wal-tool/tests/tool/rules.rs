@@ -14,14 +14,14 @@ use std::{
     sync::Arc,
 };
 
-use hardlog::{EntryId, Log, fs::sim::SimFs};
+use hardlog::{DataLoss, EntryId, Log, fs::sim::SimFs};
 use hardlog_effort::files::tree;
 use serde_json::Value;
 
 use crate::{
     TOOL, code, directories as logs, installed,
     keys::{COMMANDS, succeed},
-    modes::{Kind, damage_entry, home_with_keys, single},
+    modes::{Kind, damage_entry, home_with_keys, many, single},
     run, text,
 };
 
@@ -181,6 +181,115 @@ fn root_leaves_all_files_to_the_owner_of_the_log() {
             assert_eq!((found.uid(), found.gid()), (SERVICE, SERVICE), "{line}: {path:?}");
         }
     }
+}
+
+/// Returns the directories below `dir` that hold segments.
+fn logs_below(dir: &Path) -> BTreeSet<PathBuf> {
+    let segments = tree(dir).into_keys().filter(|path| path.extension() == Some("wal".as_ref()));
+    let dirs = segments.filter_map(|path| Some(path.parent()?.to_owned()));
+    dirs.filter(|dir| !dir.ends_with("quarantine") && !dir.ends_with("tmp")).collect()
+}
+
+/// Copies a log as a program does that skips `tmp/` and empty files. Returns whether the copy votes.
+fn votes(dir: &Path) -> bool {
+    let copy = tempfile::tempdir().expect("create a temporary directory");
+    fs::create_dir(copy.path().join("snapshots")).expect("create the directory");
+    for (path, bytes) in files(dir).into_iter().filter(|(_, bytes)| !bytes.is_empty()) {
+        let name = path.strip_prefix(dir).expect("it is below the directory");
+        if !name.starts_with("tmp") && !name.starts_with("quarantine") {
+            fs::write(copy.path().join(name), bytes).expect("write the file");
+        }
+    }
+    let opened =
+        Log::open(copy.path(), KIND.options()).or_else(|_| Log::open(&copy, logs::options()));
+    let (mut log, _) = opened.expect("open the copy");
+    let has_voted = log.save_vote(100, 3).is_ok();
+    assert_eq!(has_voted, log.data_loss() != Some(DataLoss::Vote), "{dir:?}");
+    has_voted
+}
+
+#[test]
+fn a_log_that_a_command_creates_votes_only_after_a_move() {
+    let home = Home::new(false);
+    let variants = [
+        ("snapshot import", "snapshot import new snapshot.json --key-file a".to_owned()),
+        ("bundle", "bundle log -o new --redact=false".to_owned()),
+    ];
+    let (mut creators, mut movers) = (BTreeSet::new(), BTreeSet::new());
+    for (name, line) in lines().chain(variants) {
+        let has_move = succeed(home.dir.path(), &format!("{name} --help")).contains("  --move");
+        for is_move in [false].into_iter().chain(has_move.then_some(true)) {
+            let home = home.reset();
+            let (_, line) = plan(home, name, &line).unwrap_or((Value::Null, line.clone()));
+            let before = logs_below(home);
+            let printed = succeed(home, &format!("{line}{}", if is_move { " --move" } else { "" }));
+            if name == "bundle" {
+                let archive = fs::File::open(home.join("new")).expect("open the archive");
+                tar::Archive::new(archive).unpack(home.join("kept")).expect("unpack it");
+            }
+            for dir in logs_below(home).difference(&before) {
+                assert_eq!(votes(dir), is_move, "{line}: {dir:?}");
+                assert_eq!(printed.contains("--move"), has_move && !is_move, "{line}: {printed}");
+                (if is_move { &mut movers } else { &mut creators }).insert(name);
+            }
+            if name == "recover" {
+                assert_eq!(votes(&home.join("log")), !is_move, "a move retires its source");
+            }
+        }
+    }
+    let expected = "backup,bundle,import,recover,restore,snapshot import,trim,truncate";
+    assert_eq!(creators, expected.split(',').collect());
+    assert_eq!(movers, ["import", "recover"].into());
+}
+
+#[test]
+fn a_running_log_and_a_copy_cannot_be_moved() {
+    let fixture = Home::new(false);
+    let home = fixture.reset();
+    let (_running, _) = Log::open(home.join("log"), KIND.options()).expect("open the log");
+    for (source, exit) in [("log", 5), ("backup", 6)] {
+        let recover = format!("recover {source} --output new --move --key-file a");
+        assert_eq!(code(&run(home, &recover)), exit, "{source}");
+        assert!(!home.join("new").exists());
+        succeed(home, &format!("export {source} --key-file a --plaintext -o {source}.rows"));
+        succeed(home, &format!("import {source}.moved {source}.rows --move"));
+        assert!(!votes(&home.join(format!("{source}.moved"))), "{source}");
+    }
+}
+
+#[test]
+fn the_mark_in_tmp_of_an_earlier_release_still_counts() {
+    let fixture = Home::new(false);
+    let home = fixture.reset();
+    fs::write(home.join("log/tmp/backup-copy"), "").expect("write the file");
+    let (log, _) = Log::open(home.join("log"), KIND.options()).expect("open the log");
+    assert_eq!(log.data_loss(), Some(DataLoss::Vote));
+    assert!(!home.join("log/tmp/backup-copy").exists());
+}
+
+#[test]
+fn a_command_that_copies_a_directory_fails_unless_it_copies_all_groups() {
+    let fixture = Home { dir: Home::new(false).dir, log: many(KIND, [7, 8]) };
+    let mut copiers = BTreeSet::new();
+    for (name, line) in lines().filter(|(_, line)| line.contains(" log ") && line.contains(" new"))
+    {
+        let home = fixture.reset();
+        // A bundle has only reports, and a snapshot belongs to one log.
+        if ["bundle", "snapshot export"].contains(&name) {
+            continue;
+        }
+        if code(&run(home, &line)) == 0 {
+            let groups = crate::keys::json(home, "groups new --key-file a");
+            assert_eq!(
+                groups["groups"],
+                crate::keys::json(home, "groups log --key-file a")["groups"]
+            );
+        } else {
+            assert!(!home.join("new").exists(), "{line}");
+        }
+        copiers.insert(name);
+    }
+    assert_eq!(copiers, ["backup", "export", "recover"].into());
 }
 
 /// Returns the wal-tool commands that `output` suggests.

@@ -88,9 +88,10 @@ fn a_log_without_terms_is_cut_back_to_the_damaged_batch() {
         damage(&home.join("n1"), &payload(190), Fault::ZeroedPage);
         tool(home, &format!("recover n1{} --output NEW", selector(key)));
         apply(home, &format!("repair n1{}", selector(key)));
-        for log in [open(&home.join("NEW"), None), open(&home.join("n1"), key)] {
+        for (dir, key, loss) in [("NEW", None, DataLoss::Vote), ("n1", key, DataLoss::SyncedData)] {
+            let log = open(&home.join(dir), key);
             assert!((182..=190).contains(&log.next_log_index()), "{key:?}: {log:?}");
-            assert_eq!((log.data_loss(), log.maybe_lost()), (Some(DataLoss::SyncedData), Some(1)));
+            assert_eq!((log.data_loss(), log.maybe_lost()), (Some(loss), Some(1)));
         }
     }
 }

@@ -26,7 +26,8 @@ fn export_and_import_round_trip() {
         let first = tool(home, &format!("export {name}"));
         assert_eq!(code(&first), 0, "{name}: {first:?}");
         fs::write(home.join("out.ndjson"), &first.stdout).expect("write the file");
-        let imported = tool(home, &format!("import {name}-again out.ndjson --segment-size 65536"));
+        let imported =
+            tool(home, &format!("import {name}-again out.ndjson --segment-size 65536 --move"));
         assert_eq!(code(&imported), 0, "{name}: {imported:?}");
         let again = tool(home, &format!("export {name}-again"));
         assert!(text(&again.stdout) == text(&first.stdout), "{name}");
@@ -103,7 +104,7 @@ fn import_accepts_other_encodings_and_line_endings() {
     ];
     for (what, bytes) in cases {
         fs::write(home.join("in"), bytes).expect("write the file");
-        let output = tool(home, "import new in --segment-size 65536");
+        let output = tool(home, "import new in --segment-size 65536 --move");
         assert_eq!(code(&output), 0, "{what}: {output:?}");
         assert!(tool(home, "export new").stdout == whole, "{what}: the imported log differs");
         fs::remove_dir_all(home.join("new")).expect("remove the directory");
@@ -132,7 +133,7 @@ fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
     assert_eq!(code(&output), 0, "{output:?}");
     let names = |dir: &str| {
         let files = list(&home.join(dir)).into_iter();
-        let files = files.filter(|path| path.is_file() && !path.ends_with("LOCK"));
+        let files = files.filter(|path| path.is_file() && name(path).starts_with('0'));
         let read = |path: &Path| (name(path).to_owned(), fs::read(path).expect("read the file"));
         files.map(|path| read(&path)).collect::<Vec<_>>()
     };
@@ -140,8 +141,9 @@ fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
     assert_eq!(names("back/snapshots"), names("healthy/snapshots"));
     drills::assert_is_restored_from(home, "back", "healthy");
 
-    let victim = list(&home.join("kept/log")).into_iter().rfind(|path| path.is_file());
-    let victim = victim.expect("the directory has a file");
+    let victim =
+        list(&home.join("kept/log")).into_iter().rfind(|path| name(path).ends_with(".wal"));
+    let victim = victim.expect("the directory has a segment");
     flip(&victim, 9000);
     let output = tool(home, "restore kept other");
     assert_eq!(code(&output), 3, "{output:?}");
@@ -192,7 +194,8 @@ fn an_export_with_reordered_keys_is_imported() {
         let rows = export.lines().map(|line| serde_json::from_str(line).expect("parse the JSON"));
         let lines: Vec<String> = rows.map(|row| reformatted(&row)).collect();
         fs::write(home.join("in"), lines.join("\n")).expect("write the file");
-        let output = tool(home, &format!("{kind} import new{kind} in"));
+        let moved = if kind.is_empty() { "--move" } else { "" };
+        let output = tool(home, &format!("{kind} import new{kind} in {moved}"));
         assert_eq!(code(&output), 0, "{output:?}");
         assert_eq!(text(&tool(home, &format!("{kind} export new{kind}")).stdout), export);
     }

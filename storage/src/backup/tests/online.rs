@@ -106,7 +106,7 @@ fn assert_restores(copy: &SimFs, backup: &Backup) {
     assert_eq!(restored.files.len(), backup.files.len());
     assert!(restored.files.iter().all(|file| backup.files.contains(file)));
     // Without its marker, the copy must show no loss at all.
-    target.remove_file(Dir::Tmp, BACKUP_MARKER);
+    crate::internal::unmark_copy(&target).unwrap();
     let (groups, report) = Groups::open_on(Arc::new(target), options()).unwrap();
     assert!(report.is_clean(), "{report}");
     let added = restored.report.added().map(|group| groups.get(group.key.unwrap()));

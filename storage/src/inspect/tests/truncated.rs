@@ -119,7 +119,7 @@ fn online_backups_and_segments_filled_by_votes_raise_no_alarm() {
     for term in 32..budget(42, 70) {
         let copy = SimFs::new(2);
         crate::backup::backup(&fs, &copy, &mut |_| {}).unwrap();
-        copy.remove_file(Dir::Tmp, crate::layout::BACKUP_MARKER);
+        crate::internal::unmark_copy(&copy).unwrap();
         assert!(!warns(copy) && !warns(fs.kill_image()), "term {term}");
         log.save_vote(term, 1).unwrap();
     }

@@ -55,7 +55,7 @@ fn an_interrupted_repair_is_finished_with_its_own_backup_which_keeps_the_old_log
 #[test]
 fn a_backup_copy_stays_marked_wherever_its_repair_is_interrupted() {
     let original = log(1);
-    crate::backup::mark_as_copy(&original).unwrap();
+    crate::internal::mark_as_copy(&original).unwrap();
     for cut in 0.. {
         let fs = original.kill_image();
         fs.cut_at(cut);

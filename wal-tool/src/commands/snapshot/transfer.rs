@@ -154,8 +154,9 @@ impl ImportOutcome {
             Self::Replaced => "The snapshot file that the log requires has been restored.",
             Self::Marked => "This is now the log's current snapshot.",
             Self::New => {
-                "A new log was created that starts after the snapshot. It has no vote, and no \
-                 other node knows it: add it to the cluster under a new id."
+                "A new log was created that starts after the snapshot. It lacks the votes of \
+                 its source, so it refuses to vote: use it only under a new id, or as the only \
+                 copy. verify shows the next step."
             }
             Self::AlreadyPresent => {
                 "The snapshot was already present and intact; nothing was changed."

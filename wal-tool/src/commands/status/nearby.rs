@@ -44,7 +44,10 @@ pub(super) fn status_or_list(
 
 fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
     let count = number::count(logs.len() as u64, "log");
-    out.line(&format!("{} is not a log, but contains {count}", dir.display()))?;
+    out.line(&format!(
+        "{} is not a log, but contains {count}; a quick check shows",
+        dir.display()
+    ))?;
     let listed = &logs[..logs.len().min(LISTED_MAX)];
     let width =
         listed.iter().map(|log| number::columns(&next::shell_quote(log))).max().unwrap_or(0);

@@ -16,6 +16,7 @@ pub(crate) mod writer;
 
 use hardlog::{
     Class, DataLoss,
+    fs::LockState,
     inspect::{Summary, VerifyReport},
 };
 use serde::{Deserialize, Serialize};
@@ -66,8 +67,9 @@ pub(crate) struct LogHeader {
 impl LogHeader {
     /// Describes a log that has the entries from `first` to before `next`.
     pub(crate) fn new(report: &VerifyReport, summary: &Summary, (first, next): (u64, u64)) -> Self {
-        // An import of a backup's export is a restored log too.
-        let loss = summary.data_loss().max(report.is_backup_copy.then_some(DataLoss::Vote));
+        // Not even `import --move` can make up for the votes that these exports lack.
+        let is_stale = report.is_backup_copy || matches!(report.lock, LockState::Held(_));
+        let loss = summary.data_loss().max(is_stale.then_some(DataLoss::Vote));
         let slots = summary.meta.iter().map(|(key, class, value)| Slot {
             key: *key,
             promise: *class == Class::Promise,
