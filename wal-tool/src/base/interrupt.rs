@@ -26,7 +26,7 @@ use std::{
 };
 
 #[cfg(unix)]
-use hardlog::internal::printable;
+use hardlog::internal::shell_quote;
 use signal_hook::iterator::Signals;
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
@@ -135,7 +135,7 @@ fn on_signal(signal: i32) {
         Some(claim) => report(&format!(
             "interrupted: no log can be opened or created in the destination until you repeat the \
              command, or delete {}",
-            printable(claim)
+            shell_quote(claim)
         )),
         None => report("interrupted"),
     }
