@@ -135,7 +135,7 @@ fn a_replica_that_differs_in_one_committed_entry_supplies_no_snapshot() {
 /// The application in this test keeps its commit index in a slot.
 #[test]
 fn replaced_entries_without_terms_return_only_with_the_slots_of_their_time() {
-    for changes_slot in [false, true] {
+    for (changes_slot, is_sealed) in [(false, false), (true, false), (false, true), (true, true)] {
         let fs = SimFs::new(1);
         let options = Options::new().background(false);
         let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
@@ -149,11 +149,18 @@ fn replaced_entries_without_terms_return_only_with_the_slots_of_their_time() {
         if changes_slot {
             log.save_meta(1, Class::Ordered, b"commit 20").unwrap();
         }
+        if is_sealed {
+            // The next segment repeats all slots, so the damage itself hides none.
+            log.rotate_now().unwrap();
+        }
         log.close().unwrap();
+        for name in fs.names(Dir::Root).iter().filter(|name| name.ends_with(".idx")) {
+            fs.remove_file(Dir::Root, name);
+        }
         fs.flip_bit(Dir::Root, &newest.name, replacing + 20, 0);
         let plan = hardlog::repair::plan(&fs, &RepairOptions::default()).unwrap();
         let rewind = hardlog::repair::Step::Rewind(1, 20, changes_slot.into());
         assert!(plan.steps.contains(&rewind), "{:?}", plan.steps);
-        assert_eq!(plan.slots_doubtful, changes_slot);
+        assert_eq!(plan.slots_doubtful, changes_slot || !is_sealed);
     }
 }

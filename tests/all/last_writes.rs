@@ -258,6 +258,7 @@ fn no_repair_drops_an_entry_whose_bit_an_open_corrects() {
         let copy = SimFs::new(2);
         let to = Arc::new(copy.clone()) as _;
         plain.for_group(subject.key).recover(&flipped, &to, &subject.options).unwrap();
+        hardlog::internal::unmark_copy(&copy).unwrap();
         check_last_entry(&Subject { key: None, ..subject }, copy);
     }
 }

@@ -156,7 +156,7 @@ fn a_backup_on_a_full_disk_opens_only_once_it_can_record_the_loss() {
     let fs = backed_up(&voted(None, false));
     fs.set_capacity(Some(fs.used()));
     let error = open(&fs, None).unwrap_err();
-    assert!(error.to_string().contains("backup"), "{error}");
+    assert!(error.to_string().contains("later votes in the copy"), "{error}");
     fs.set_capacity(None);
     assert_eq!(open(&fs, None).unwrap().data_loss(), Some(DataLoss::Vote));
 }

@@ -40,7 +40,9 @@ fn recover_without_snapshot(fs: &SimFs, log: Log) -> Option<Log> {
     let recovered = repair::recover(fs, &to, &RepairOptions::default(), &options());
     let plan = repair::plan(fs, &RepairOptions::default()).unwrap();
     assert_eq!(plan.needs_recover(), recovered.is_ok(), "{recovered:?}");
-    recovered.ok().map(|_| Log::open_on(to, options()).unwrap().0)
+    recovered.ok()?;
+    hardlog::internal::unmark_copy(&*to).unwrap();
+    Some(Log::open_on(to, options()).unwrap().0)
 }
 
 #[test]
