@@ -52,8 +52,8 @@ use crate::{
     resp::{Decoder, ProtocolError, Reply, reply::put_null_array},
     session::Session,
     shared::Shared,
-    transaction::Transaction,
-    watch::Watched,
+    transaction::{Answers, Transaction},
+    watch::{self, Watched},
 };
 
 /// The state of one connection. It has no `Debug`, because its input may hold a password.
@@ -165,10 +165,10 @@ impl Exchange {
                 self.shared.meters.answered(Kind::Write, since.elapsed(), result.is_ok());
                 let reply = match result {
                     Ok(answer) => outcome_reply(&answer),
-                    Err(refusal) => self.refuse(refusal, Kind::Write, slot),
+                    Err(refusal) => self.refuse(refusal, Kind::Write, slot, exec.as_ref()),
                 };
-                // `exec` is set for a transaction, whose null result means that a watched key was
-                // written.
+                // `exec` is set for a transaction, whose null result means that the watch has
+                // aborted it.
                 match (reply, exec) {
                     (Reply::Null, Some(_)) => self.pipeline.abort(ticket),
                     (Reply::Array(steps), Some(answers)) => {
@@ -181,7 +181,8 @@ impl Exchange {
                 self.account();
             }
             Event::Ordered { ticket, result } => {
-                let reply = raft_info::ordered(result, |why| self.refuse(why, Kind::Write, 0));
+                let reply =
+                    raft_info::ordered(result, |why| self.refuse(why, Kind::Write, 0, None));
                 self.pipeline.fill(ticket, reply);
             }
             Event::Readable { reads, result } => self.read(reads, result),
@@ -390,11 +391,12 @@ impl Exchange {
             }
             (Command::Unwatch, Some(transaction)) => transaction.answered(Reply::OK),
             (command, Some(transaction)) => match redirect(&command, &self.shared) {
-                Some(redirect) => {
+                // With watched keys, the transaction stays on this node, where EXEC returns nil.
+                Some((refusal, slot)) if self.watched.first().is_none() => {
                     transaction.refused();
-                    redirect
+                    self.refuse(refusal, Kind::Write, slot, None)
                 }
-                None => transaction.queue(command),
+                _ => transaction.queue(command),
             },
             (Command::Multi, transaction) => {
                 *transaction = Some(Transaction::default());
@@ -421,8 +423,18 @@ impl Exchange {
         None
     }
 
-    /// Returns the error reply for a request that the replica rejected.
-    fn refuse(&self, refusal: Refusal, kind: Kind, slot: u16) -> Reply {
+    /// Returns the reply to a request that the replica rejected. `exec` is set if that was an EXEC.
+    ///
+    /// INVARIANT: every reply after which a client may leave its watched keys behind comes from here.
+    fn refuse(&mut self, refusal: Refusal, kind: Kind, slot: u16, exec: Option<&Answers>) -> Reply {
+        let reply = self.describe(refusal, kind, slot);
+        match exec {
+            Some(answers) if answers.is_watched => watch::screen_exec(reply),
+            _ => self.watched.screen(reply),
+        }
+    }
+
+    fn describe(&self, refusal: Refusal, kind: Kind, slot: u16) -> Reply {
         if refusal == Refusal::TooLarge {
             return Reply::error(format!(
                 "ERR the command does not fit a log entry: the limit is {} bytes (a quarter of the \

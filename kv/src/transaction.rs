@@ -52,6 +52,8 @@ pub(crate) struct Answers {
     replies: Vec<(usize, Reply)>,
     /// The approximate memory of `replies` in bytes.
     weight: usize,
+    /// Whether the transaction has watched keys.
+    pub(crate) is_watched: bool,
 }
 
 impl Transaction {
@@ -114,14 +116,15 @@ impl Transaction {
             ));
         }
         // Even without a step, the reply tells the client whether a watched key was written.
-        if self.count == 0 && watched.first().is_none() {
+        let is_watched = watched.first().is_some();
+        if self.count == 0 && !is_watched {
             return Err(self.answers.merge(Vec::new()));
         }
         let slot = self.slot.or_else(|| watched.first().map(|key| slot::slot(key)));
         let mut entry = BytesMut::with_capacity(EXEC_HEADER_LEN + self.steps.len());
         op::put_exec(&mut entry, &[], self.count);
         entry.extend_from_slice(&self.steps);
-        Ok((entry.freeze(), slot.unwrap_or(0), self.answers))
+        Ok((entry.freeze(), slot.unwrap_or(0), Answers { is_watched, ..self.answers }))
     }
 
     fn abort(&mut self, why: &str) -> Reply {

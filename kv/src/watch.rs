@@ -11,6 +11,15 @@
 //!
 //! The read check of the WATCH ensures that the entries of earlier terms are applied.
 //!
+//! A cluster client repeats a refused request by itself, but not the WATCH before it. So while keys
+//! are watched, [`Watched::screen`] and [`screen_exec`] replace each refusal after which a
+//! transaction could run without them:
+//!
+//! | Refusal | What the client would do | Reply to EXEC | Reply to another command |
+//! |---|---|---|---|
+//! | `MOVED`, `CLUSTERDOWN` | Continue on another node | nil | `ERR`, once |
+//! | `TRYAGAIN` | Repeat the request here | `EXECABORT` | Unchanged: the keys stay watched |
+//!
 //! INVARIANT: every write of a client is proposed through [`Proposer`], and reaches the log in the
 //! order of its number, or not at all.
 
@@ -27,6 +36,7 @@ use hardlog_raft::sessions::Request;
 use crate::{
     op::{Op, When},
     replica::{Proposal, Refusal, Replica},
+    resp::Reply,
     store::{KeyWatch, Keyspace, View},
 };
 
@@ -40,6 +50,8 @@ pub(crate) struct Watched {
     /// The node's term before the read check of the first WATCH.
     term: u64,
     bytes: usize,
+    /// The client was told that the transaction cannot succeed on this node.
+    is_lost: bool,
 }
 
 impl Watched {
@@ -48,6 +60,7 @@ impl Watched {
         if self.keys.is_empty() {
             self.term = term;
         }
+        self.is_lost = false;
         if !self.keys.contains_key(key) {
             // A slice would keep the receive buffer alive.
             let key = Bytes::copy_from_slice(key);
@@ -59,6 +72,26 @@ impl Watched {
     /// Returns one of the keys, if there are any.
     pub(crate) fn first(&self) -> Option<&Bytes> {
         self.keys.keys().next()
+    }
+
+    /// Returns the reply to a refused command other than EXEC.
+    pub(crate) fn screen(&mut self, refusal: Reply) -> Reply {
+        // A client that has had the error must still find the leader, even if it sends no UNWATCH.
+        if self.keys.is_empty() || self.is_lost || Retry::after(&refusal) != Retry::Elsewhere {
+            return refusal;
+        }
+        self.is_lost = true;
+        Reply::error(
+            "ERR leadership has ended since WATCH, and this attempt was not applied; repeat the \
+             transaction from its WATCH",
+        )
+    }
+
+    /// Forgets the keys if a refused WATCH is the repetition that [`Self::screen`] has asked for.
+    pub(crate) fn on_refused_watch(&mut self) {
+        if self.is_lost {
+            *self = Self::default();
+        }
     }
 
     /// Returns the approximate bytes of memory in use.
@@ -75,6 +108,39 @@ impl Watched {
         let mut ops = in_flight.iter().filter_map(op_of);
         self.keys.values().any(|watch| keyspace.was_written(watch))
             || ops.any(|op| keyspace.may_write(&op, &is_watched))
+    }
+}
+
+/// Returns the reply to the refused EXEC of a transaction that had watched keys.
+pub(crate) fn screen_exec(refusal: Reply) -> Reply {
+    match (Retry::after(&refusal), refusal) {
+        (Retry::Elsewhere, _) => Reply::Null,
+        // Unlike nil, this names the cause, and no client answers it with a loop of retries.
+        (Retry::Here, Reply::Error(text)) => {
+            let text = String::from_utf8_lossy(&text);
+            let cause = text.split_once(' ').unwrap_or_default().1;
+            Reply::error(format!("EXECABORT repeat the transaction from its WATCH: {cause}"))
+        }
+        (_, refusal) => refusal,
+    }
+}
+
+/// Where a cluster client repeats a request by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Retry {
+    Nowhere,
+    Here,
+    Elsewhere,
+}
+
+impl Retry {
+    fn after(reply: &Reply) -> Self {
+        let Reply::Error(text) = reply else { return Self::Nowhere };
+        match text.split(|byte| *byte == b' ').next() {
+            Some(b"MOVED" | b"CLUSTERDOWN") => Self::Elsewhere,
+            Some(b"TRYAGAIN") => Self::Here,
+            _ => Self::Nowhere,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use super::Task;
 use crate::{
     command::{self, Command},
     outcome::Outcome,
-    replica::{Kind, Refusal, Role, not_kept},
+    replica::{Refusal, Role, not_kept},
     resp::Reply,
     shared::Shared,
     store::DROPPED_REPLY,
@@ -33,14 +33,12 @@ pub(super) fn full() -> Reply {
     Reply::error("OOM the data has reached max-data; this attempt was not applied")
 }
 
-/// Returns an error reply, usually a redirect, if a data command in a transaction reached a node
-/// that is not the leader. Replying immediately lets the client switch nodes before EXEC.
-pub(super) fn redirect(command: &Command, shared: &Shared) -> Option<Reply> {
+/// Returns the refusal and the slot if a data command in a transaction reached a node that is not
+/// the leader. Replying immediately lets the client switch nodes before EXEC.
+pub(super) fn redirect(command: &Command, shared: &Shared) -> Option<(Refusal, u16)> {
     let (Command::Write { slot, .. } | Command::Read { slot, .. }) = command else { return None };
     let status = shared.replica.status();
-    let refusal = Refusal::NotLeader { leader: status.leader };
-    let is_leader = status.role == Role::Leader;
-    (!is_leader).then(|| refusal.reply(Kind::Write, *slot, shared.id, &shared.members()))
+    (status.role != Role::Leader).then_some((Refusal::NotLeader { leader: status.leader }, *slot))
 }
 
 /// Creates the task for a write outside a session.

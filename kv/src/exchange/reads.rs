@@ -53,7 +53,10 @@ impl Exchange {
             );
             match result {
                 Err(refusal) if !serves_stale => {
-                    let reply = self.refuse(refusal, Kind::Read, slot);
+                    if matches!(request, ReadRequest::Watch { .. }) {
+                        self.watched.on_refused_watch();
+                    }
+                    let reply = self.refuse(refusal, Kind::Read, slot, None);
                     self.pipeline.fill(ticket, reply);
                 }
                 Err(_) if is_replaying => {

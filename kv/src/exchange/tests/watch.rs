@@ -206,3 +206,91 @@ fn a_new_term_aborts_exec_because_another_leader_may_have_appended_a_write() {
     output.push_str(&client.send(""));
     assert_eq!(output, format!("+OK\r\n{NOT_DONE}"));
 }
+
+/// Every refusal, with the start of its reply to an EXEC that has watched keys.
+fn refusals() -> impl Iterator<Item = (Refusal, &'static str)> {
+    // Each arm names the next refusal, so that a new variant does not compile until it has a place.
+    let step = |refusal| match refusal {
+        Refusal::NotLeader { leader: Some(_) } => {
+            ("*-1\r\n", Some(Refusal::NotLeader { leader: None }))
+        }
+        Refusal::NotLeader { leader: None } => ("*-1\r\n", Some(Refusal::Stopped)),
+        Refusal::Stopped => ("*-1\r\n", Some(Refusal::Busy)),
+        Refusal::Busy => ("-EXECABORT repeat", Some(Refusal::Unknown)),
+        Refusal::Unknown => ("-UNKNOWN ", Some(Refusal::TooLarge)),
+        Refusal::TooLarge => ("-ERR ", Some(Refusal::NotKept)),
+        Refusal::NotKept => ("-NOTKEPT ", None),
+    };
+    let first = Refusal::NotLeader { leader: Some(2) };
+    std::iter::successors(Some(first), move |it| step(*it).1).map(move |it| (it, step(it).0))
+}
+
+fn watching_client() -> TestClient {
+    let (mut client, _) = two_clients();
+    assert_eq!(client.send("WATCH a\r\n"), "+OK\r\n");
+    client
+}
+
+#[test]
+fn no_refusal_makes_a_client_repeat_a_transaction_without_its_watch() {
+    for (refusal, expected) in refusals() {
+        for refused_from in 0..3 {
+            let (mut client, mut output) = (watching_client(), String::new());
+            for (step, command) in SET_B.split_inclusive('\n').enumerate() {
+                if step == refused_from {
+                    client.replica.refuse(refusal);
+                }
+                output.push_str(&client.send(command));
+            }
+            assert!(output.starts_with(&format!("+OK\r\n+QUEUED\r\n{expected}")), "{output}");
+            // The client can start again, and finds the leader.
+            client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
+            assert!(client.send("WATCH a\r\n").starts_with("-MOVED "), "{refusal:?}");
+        }
+    }
+}
+
+#[test]
+fn no_refusal_leads_a_client_away_from_its_watch_without_an_error() {
+    let commands = ["GET a", "SET c 1", "WATCH c", "SESSION 1 1 SET c 1", "RAFT TRANSFER"];
+    for ((refusal, _), command) in refusals().flat_map(|it| commands.map(|command| (it, command))) {
+        let mut client = watching_client();
+        client.replica.refuse(refusal);
+        let reply = client.send(&format!("{command}\r\n"));
+        let leaves = reply.starts_with("-MOVED") || reply.starts_with("-CLUSTERDOWN");
+        assert!(!leaves, "{command}: {reply}");
+        // A client that ignores the error does not get its transaction through.
+        client.replica.lead();
+        client.another().send("SET a 2\r\n");
+        assert_eq!(client.send(SET_B), NOT_DONE, "{refusal:?}, {command}");
+    }
+}
+
+#[test]
+fn a_client_finds_the_leader_after_one_error_for_each_watch() {
+    let mut client = watching_client();
+    for _ in 0..2 {
+        client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
+        assert!(client.send("GET a\r\n").starts_with("-ERR leadership has ended since WATCH"));
+        assert!(client.send("GET a\r\n").starts_with("-MOVED "));
+        client.replica.lead();
+        assert_eq!(client.send("WATCH a\r\n"), "+OK\r\n");
+    }
+    client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
+    assert!(client.send("WATCH a\r\n").starts_with("-ERR "));
+    assert!(client.send("WATCH a\r\n").starts_with("-MOVED "));
+    // The repetition has ended the watch.
+    client.replica.next_term();
+    client.replica.lead();
+    assert_eq!(client.send(SET_B), DONE);
+}
+
+#[test]
+fn readonly_outlasts_leadership_but_lets_no_watched_transaction_through() {
+    let mut client = watching_client();
+    assert_eq!(client.send("READONLY\r\n"), "+OK\r\n");
+    client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
+    assert_eq!(client.send("GET a\r\n"), "$1\r\n1\r\n");
+    assert_eq!(client.send(SET_B), NOT_DONE);
+    assert!(client.send("SET a 2\r\n").starts_with("-MOVED "));
+}
