@@ -23,6 +23,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use hardlog_raft::types::Safeguards;
 use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
 
@@ -33,10 +34,18 @@ pub const DEFAULT_USER: &str = "default";
 /// The user that may also run administrative commands.
 pub const ADMIN_USER: &str = "admin";
 
-/// The bits of [`Access::safeguards`], with their settings. Nodes exchange the bits, so none may
-/// change its meaning.
-pub(crate) const SAFEGUARDS: [(u32, &str); 3] =
+/// The bits of [`Access::safeguards`], with their settings. Nodes exchange and store the bits, so
+/// none may change its meaning.
+const SAFEGUARDS: [(u32, &str); 3] =
     [(1, "password-file"), (2, "admin-password-file"), (4, "client-tls-authority")];
+
+/// Returns the names of the settings that provide `safeguards`.
+#[must_use]
+pub fn safeguard_settings(safeguards: Safeguards) -> Vec<&'static str> {
+    let checks = SAFEGUARDS.iter().filter(|(bit, _)| safeguards.application & bit != 0);
+    let key = safeguards.encryption.then_some("encryption-key-file");
+    key.into_iter().chain(checks.map(|(_, name)| *name)).collect()
+}
 
 /// How clients connect and authenticate. The default requires neither TLS nor a password.
 #[derive(Clone, Debug)]

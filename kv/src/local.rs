@@ -30,7 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::internal::printable;
+use hardlog::{fs::DiskFs, inspect, internal::printable};
 use tokio::net::TcpSocket;
 
 pub use self::ports::Moved;
@@ -94,6 +94,8 @@ pub struct LocalCluster {
     traces: Option<PathBuf>,
     /// New nodes that have not yet been added to the membership.
     joining: BTreeSet<u64>,
+    /// The nodes that have accepted clients since the cluster was opened.
+    started: BTreeSet<u64>,
     /// Whether nodes take passwords, client TLS and the log's mode from this process's environment.
     inherits_access: bool,
     /// Ports that had to be replaced.
@@ -149,6 +151,7 @@ impl LocalCluster {
             listen_ports: BTreeMap::new(),
             traces: None,
             joining: BTreeSet::new(),
+            started: BTreeSet::new(),
             inherits_access: false,
             moved,
             ports: kept,
@@ -284,10 +287,6 @@ impl LocalCluster {
         for id in &ids {
             self.await_listening(*id)?;
         }
-        if !self.file.has_started {
-            self.file.has_started = true;
-            file::save(&self.dir, &self.file)?;
-        }
         Ok(())
     }
 
@@ -371,9 +370,11 @@ impl LocalCluster {
         let mut arguments = self.serve_arguments(id);
         arguments.push("--stop-with-stdin".into());
         let is_joining = self.joining.contains(&id);
-        if is_joining || !self.file.has_started {
-            arguments.push("--create".into());
-        }
+        // An interrupted first start may have left a log. The value overrides the environment's.
+        let is_new = (is_joining || !self.file.has_started) && !self.started.contains(&id);
+        let files = || inspect::list_files(&DiskFs::new(self.node_dir(id)));
+        let creates = is_new && matches!(files(), Err(hardlog::Error::NotALog { .. }));
+        arguments.push(format!("--create={creates}").into());
         if is_joining {
             arguments.push("--join".into());
         }
@@ -393,12 +394,23 @@ impl LocalCluster {
         Ok(())
     }
 
+    fn record_start(&mut self, id: u64) -> io::Result<()> {
+        self.started.insert(id);
+        let is_complete = self.file.members.iter().all(|(id, _)| self.started.contains(&id));
+        // A node that has not joined yet must not get into the file.
+        if is_complete && !self.file.has_started && self.joining.is_empty() {
+            self.file.has_started = true;
+            file::save(&self.dir, &self.file)?;
+        }
+        Ok(())
+    }
+
     fn await_listening(&mut self, id: u64) -> io::Result<()> {
         let address = self.file.members.client(id).expect("a node that was started is a member");
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             if std::net::TcpStream::connect(address).is_ok() {
-                return Ok(());
+                return self.record_start(id);
             }
             let ended = match self.running.get_mut(&id) {
                 Some(child) => child.try_wait()?,

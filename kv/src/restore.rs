@@ -15,7 +15,11 @@ use hardlog::{
         location, printable, shell_quote,
     },
 };
-use hardlog_raft::rescue::{Restore, RestoreError};
+use hardlog_kv::access::safeguard_settings;
+use hardlog_raft::{
+    rescue::{Restore, RestoreError},
+    types::Safeguards,
+};
 use serde::Deserialize;
 
 use crate::{
@@ -53,6 +57,12 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let mut flags = String::new();
     if let Some(file) = &key_files.current {
         flags = format!(" --encryption-key-file {}", shell_quote(file));
+    }
+    for setting in safeguard_settings(Safeguards { encryption: false, ..restore.safeguards() }) {
+        flags.push_str(&format!(" --{setting} FILE"));
+        if setting == "client-tls-authority" {
+            flags.push_str(" --client-tls-certificate FILE --client-tls-key FILE");
+        }
     }
     if compression {
         flags.push_str(" --compression");

@@ -13,7 +13,7 @@ use std::{
 
 use hardlog::internal::printable;
 use hardlog_kv::{
-    access::Access,
+    access::{Access, safeguard_settings},
     certificates::{Certificates, Purpose, check_for_clients},
     http,
     limits::PENDING_EXTRA,
@@ -28,9 +28,12 @@ use hardlog_raft::{
     status::RecoveryState,
     trace::{Header, Tracer},
     transport::{Security, Tls, TlsError},
-    types::RepairConfig,
+    types::{RepairConfig, Safeguards},
 };
-use tokio::{net::TcpListener, runtime::Runtime};
+use tokio::{
+    net::{TcpListener, TcpSocket},
+    runtime::Runtime,
+};
 
 use crate::{
     Failure,
@@ -58,6 +61,9 @@ const POLLS_BEFORE_REPORT: u32 = 25;
 
 /// The space that a log needs for its ballast files, besides a new segment, to accept entries again.
 const BALLAST_BYTES: u64 = 2 << 20;
+
+/// The connections that may wait to be accepted on a port.
+const LISTEN_BACKLOG: u32 = 128;
 
 /// Runs the node.
 pub(crate) fn run(args: ServeArgs) -> Result<(), Failure> {
@@ -97,21 +103,24 @@ fn serve(
     let contacts = settings.hosts.contacts(&settings.peers);
     let tls = raft_tls(&settings)?;
     let certificates = certificates(&settings, tls.as_ref(), &access)?;
+    // Bind before the node starts. If it had used its log, a first start could not be repeated.
+    let client_port = Port::bind("clients", settings.listen)?;
+    let http_port = settings.http.map(|address| Port::bind("HTTP", address)).transpose()?;
     let config = node_config(&settings, tls, output)?;
     let repair = if settings.heal { RepairConfig::default() } else { RepairConfig::off() };
     let node = Node::builder(config).contacts(contacts).repair(repair).policy(settings.policy);
-    let node = node.safeguards(access.safeguards());
+    let node = node.safeguards(access.safeguards()).drop_safeguards(settings.drop_safeguards);
     let node = node.start(store).map_err(|why| with_next_step(why, &settings))?;
     if node.handle().status().standing == RecoveryState::Whole {
         output.print(node.recovery_report());
     }
-    let monitoring = settings.http.map(monitoring_listener).transpose()?;
+    let monitoring = http_port.map(monitoring_listener).transpose()?;
     if let Some((_, listener)) = &monitoring {
         output.print(format!("http on {}", listener.local_addr()?));
     }
     // Flush first, so that the recovery report is in the output once the port accepts connections.
     output.flush();
-    let listener = runtime.block_on(listener("clients", settings.listen))?;
+    let listener = client_port.listen()?;
     output.print(format!("listening on {}", listener.local_addr()?));
 
     let mut replica = RaftReplica::new(node.handle());
@@ -159,9 +168,7 @@ fn serve(
 /// still name a member that was replaced at its address.
 fn check_founders(settings: &NodeSettings) -> Result<(), Failure> {
     let Some((ids, address)) = shared_address(settings) else { return Ok(()) };
-    let files = hardlog::inspect::list_files(&hardlog::fs::DiskFs::new(&settings.dir));
-    let is_new = matches!(files, Err(hardlog::Error::NotALog { .. }));
-    if !is_new || !settings.create || settings.join {
+    if !settings.create || settings.join {
         return Ok(());
     }
     let [first, second] = ids;
@@ -201,6 +208,23 @@ fn with_next_step(error: hardlog_raft::Error, settings: &NodeSettings) -> Failur
         }
         hardlog_raft::Error::Log(hardlog::Error::NotALog { .. }) => {
             format!("{error}; use --create, but only for the very first start of a node").into()
+        }
+        hardlog_raft::Error::UsedLog => format!(
+            "cannot create a log in {}: it holds a log that was already used. To start its node, \
+             remove --create, HARDLOG_KV_CREATE and the config file's `create`: with that setting, \
+             a node that has lost its directory would start empty",
+            printable(&settings.dir)
+        )
+        .into(),
+        hardlog_raft::Error::DropsSafeguards { application } => {
+            let names = safeguard_settings(Safeguards { encryption: false, application }).join(",");
+            format!(
+                "cannot start on the log in {}: the node would expose the data, because it lacks \
+                 settings that protected it ({names}). Set them again or, to run without them, \
+                 start once with --drop-safeguards {names}",
+                printable(&settings.dir)
+            )
+            .into()
         }
         hardlog_raft::Error::Log(error @ hardlog::Error::Key { .. }) => {
             settings::encryption::explain(error)
@@ -266,19 +290,37 @@ fn server(
         .with_access(access)
 }
 
-/// Binds the monitoring port on a runtime of its own, so that busy clients cannot delay a probe.
-fn monitoring_listener(address: SocketAddr) -> Result<(Runtime, TcpListener), Failure> {
+/// Listens on the monitoring port on a runtime of its own, so that busy clients cannot delay a probe.
+fn monitoring_listener(port: Port) -> Result<(Runtime, TcpListener), Failure> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).thread_name("monitoring").enable_all().build()?;
-    let listener = runtime.block_on(listener("HTTP", address))?;
+    let listener = runtime.block_on(async { port.listen() })?;
     Ok((runtime, listener))
 }
 
-/// Binds a listener, and includes the address in any error.
-async fn listener(purpose: &str, address: SocketAddr) -> Result<TcpListener, String> {
-    TcpListener::bind(address)
-        .await
-        .map_err(|why| format!("cannot listen for {purpose} on {address}: {why}"))
+/// A bound socket that refuses connections until the node can answer them.
+struct Port {
+    socket: TcpSocket,
+    /// The start of an error message.
+    failure: String,
+}
+
+impl Port {
+    fn bind(purpose: &str, address: SocketAddr) -> Result<Self, String> {
+        let failure = format!("cannot listen for {purpose} on {address}");
+        let bind = || {
+            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            // On Windows, this option would take the port from another program.
+            socket.set_reuseaddr(cfg!(unix))?;
+            socket.bind(address).map(|()| socket)
+        };
+        let socket = bind().map_err(|why: io::Error| format!("{failure}: {why}"))?;
+        Ok(Self { socket, failure })
+    }
+
+    fn listen(self) -> Result<TcpListener, String> {
+        self.socket.listen(LISTEN_BACKLOG).map_err(|why| format!("{}: {why}", self.failure))
+    }
 }
 
 /// Transfers leadership so that clients need not wait for an election, and describes the result.

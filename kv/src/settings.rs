@@ -26,7 +26,7 @@ use hardlog_kv::{
     members::{Hosts, Members},
     server::Bounds,
 };
-use hardlog_raft::{NodeConfig, Policy};
+use hardlog_raft::{NodeConfig, Policy, types::Safeguards};
 use tracing::Level;
 
 use self::access::AccessSettings;
@@ -64,7 +64,7 @@ pub(crate) struct Settings {
     /// Cluster id, in hexadecimal; nodes of other clusters are rejected [default: 0]
     #[arg(long, value_parser = values::hexadecimal)]
     cluster: Option<u64>,
-    /// Create a log if DIR has none. Use only for the very first start of a node
+    /// Create the log, at the very first start of a node. Fails if DIR holds a log that was used
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     create: Option<bool>,
     /// With a new log, wait for RAFT ADD instead of forming a cluster. Use when adding a node to a
@@ -146,6 +146,11 @@ pub(crate) struct Settings {
     access: AccessSettings,
     #[command(flatten)]
     key_files: KeyFiles,
+    /// Run without these settings, although this node had them or its peers have them: some of
+    /// password-file,admin-password-file,client-tls-authority,encryption-key-file. One start is
+    /// enough [default: none]
+    #[arg(long, value_name = "SETTINGS", value_parser = values::safeguards)]
+    drop_safeguards: Option<Safeguards>,
     /// Compress new entries with LZ4. It can change at any start [default: false]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     compression: Option<bool>,
@@ -199,6 +204,7 @@ pub(crate) struct NodeSettings {
     pub(crate) insecure_http: bool,
     pub(crate) access: AccessSettings,
     pub(crate) key_files: KeyFiles,
+    pub(crate) drop_safeguards: Safeguards,
     pub(crate) compression: bool,
 }
 
@@ -312,6 +318,7 @@ impl Settings {
             insecure_http: self.insecure_http.or(other.insecure_http),
             access: self.access.or(other.access),
             key_files: self.key_files.or(other.key_files),
+            drop_safeguards: self.drop_safeguards.or(other.drop_safeguards),
             compression: self.compression.or(other.compression),
         }
     }
@@ -380,6 +387,7 @@ impl Settings {
             insecure_http: self.insecure_http.unwrap_or(false),
             access: self.access,
             key_files: self.key_files,
+            drop_safeguards: self.drop_safeguards.unwrap_or_default(),
             compression: self.compression.unwrap_or(false),
             hosts,
             peers,

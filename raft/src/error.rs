@@ -164,22 +164,42 @@ pub enum Error {
         /// The committed entry that contradicts it, or the end of the log.
         found: EntryId,
     },
-    /// This node is a founder without entries, and would protect the data less than another founder.
+    /// This node would protect the data less than a peer. It has no entries yet, or its log has no
+    /// record of its safeguards.
     #[error(
-        "cannot found a cluster with node {peer}: this node would expose the data, because it lacks \
-         that node's {}. Start it with the same settings{}. To run it without them, remove it from \
-         the cluster and add it under a new id by force",
+        "cannot run in a cluster with node {peer}: this node would expose the data, because it \
+         lacks that node's {}. Start it with the same settings{}, or name the safeguards that it \
+         may lack (--drop-safeguards in hardlog-kv)",
         if *encryption { "encryption" } else { "passwords or other checks of clients" },
         if *encryption { " and an empty directory" } else { "" }
     )]
     LacksSafeguards {
-        /// The other founder.
+        /// The peer.
         peer: NodeId,
         /// Whether only that node's log is encrypted.
         encryption: bool,
         /// The [bits of the application](crate::NodeBuilder::safeguards) that this node lacks.
         application: u32,
     },
+    /// The log records safeguards that the node neither has nor
+    /// [drops](crate::NodeBuilder::drop_safeguards).
+    #[error(
+        "cannot start the node: it would expose the data, because its log records safeguards that \
+         it now lacks (bits {application:#x}). Declare them again, or drop them with \
+         `NodeBuilder::drop_safeguards`"
+    )]
+    DropsSafeguards {
+        /// The [bits of the application](crate::NodeBuilder::safeguards) that this node lacks.
+        application: u32,
+    },
+    /// [`NodeConfig::first_start`](crate::NodeConfig::first_start) is set, but the directory holds a
+    /// log that has a term, an entry or damage.
+    #[error(
+        "cannot create the node's log: the directory holds a log that was already used. Set \
+         `first_start` or `create_if_missing` only for the very first start, because with it a node \
+         that has lost its directory starts empty"
+    )]
+    UsedLog,
 }
 
 impl Error {

@@ -81,6 +81,7 @@ mod restriction;
 mod resume;
 mod role;
 mod rollback;
+mod safeguards;
 pub mod sessions;
 #[cfg(feature = "sim")]
 mod sim;
@@ -120,6 +121,7 @@ pub mod types {
     pub use crate::{
         config::{ConfigError, Policy},
         node::{ChangeRequest, Contacts, RepairConfig, Response},
+        safeguards::Safeguards,
     };
 }
 

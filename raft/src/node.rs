@@ -308,9 +308,9 @@ impl Runner {
         for ((from, _), notice) in input.notices {
             self.on_notice(from, notice);
         }
-        self.check_founder_safeguards()?;
+        self.check_own_safeguards()?;
         for message in input.messages {
-            if self.may_precede_safeguards(&message) {
+            if !self.is_safe_to_receive(&message) {
                 continue;
             }
             if self.driver.has_write_backlog(self.config.unsaved_bytes_max) {

@@ -95,7 +95,8 @@ fn start(id: u64, listeners: &BTreeMap<u64, TcpListener>, parent: &Path) -> Node
     let peers = listeners.iter().map(|(id, it)| (*id, it.local_addr().unwrap()));
     let mut config = NodeConfig::new(id, 7, peers, parent.join(id.to_string()));
     config.listener = Some(listeners[&id].try_clone().unwrap());
-    let builder = Node::builder(config.first_start(true)).repair(RepairConfig::default());
+    let is_new = !config.dir.exists();
+    let builder = Node::builder(config.first_start(is_new)).repair(RepairConfig::default());
     builder.start(Stateless).unwrap()
 }
 

@@ -56,6 +56,7 @@ impl LocalCluster {
             return Ok(());
         }
         self.kill(id)?;
+        self.started.remove(&id);
         let position = self.file.members.iter().position(|(member, _)| member == id);
         if let Some(position) = position.filter(|at| *at < self.file.http_ports.len()) {
             self.file.http_ports.remove(position);

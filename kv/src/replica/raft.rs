@@ -17,7 +17,7 @@ use hardlog_raft::{
     membership::{Change, ChangeError},
     sessions::Request,
     status::Cluster,
-    types::ChangeRequest,
+    types::{ChangeRequest, Safeguards},
 };
 
 use super::{
@@ -25,7 +25,7 @@ use super::{
     ReadDone, Refusal, Replica, Role, Status,
 };
 use crate::{
-    access::SAFEGUARDS,
+    access::safeguard_settings,
     members::{Member, Members},
     op::Op,
     store::{Frozen, Store},
@@ -295,9 +295,7 @@ fn change_refusal(change: &Change, error: AdminError) -> OrderRefusal {
                  add it under its own id, or append FORCE if node {id} has taken over the address"
         )),
         (_, AdminError::Refused(Refused::LacksSafeguards { id, encryption, application })) => {
-            let lacking = SAFEGUARDS.iter().filter(|(bit, _)| application & bit != 0);
-            let key = encryption.then_some("encryption-key-file");
-            let settings: Vec<_> = key.into_iter().chain(lacking.map(|(_, name)| *name)).collect();
+            let settings = safeguard_settings(Safeguards { encryption, application });
             OrderRefusal::Senseless(format!(
                 "cannot add node {id}: it would expose the data, because it runs without settings \
                  that a member has ({}). Start it with them and an empty directory, or append \

@@ -11,7 +11,11 @@ use std::{
 };
 
 use hardlog::internal::printable;
-use hardlog_kv::members::{Hosts, MembersError};
+use hardlog_kv::{
+    access::safeguard_settings,
+    members::{Hosts, MembersError},
+};
+use hardlog_raft::types::Safeguards;
 use tracing::Level;
 
 /// Strips surrounding whitespace and one pair of quotes.
@@ -29,6 +33,21 @@ pub(super) fn bare_path(path: &OsStr) -> &OsStr {
 fn without_quotes(text: &str) -> Option<&str> {
     let between = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
     between('"').or_else(|| between('\''))
+}
+
+/// The settings of safeguards, separated by commas.
+pub(super) fn safeguards(text: &str) -> Result<Safeguards, String> {
+    let names: Vec<_> = bare(text).split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
+    let known = safeguard_settings(Safeguards { encryption: true, application: u32::MAX });
+    if !names.iter().all(|name| known.contains(name)) {
+        return Err(format!("expected some of {}", known.join(",")));
+    }
+    let is_named = |encryption, application| {
+        let settings = safeguard_settings(Safeguards { encryption, application });
+        settings.iter().any(|setting| names.contains(setting))
+    };
+    let bits = (0..u32::BITS).map(|bit| 1 << bit).filter(|bit| is_named(false, *bit));
+    Ok(Safeguards { encryption: is_named(true, 0), application: bits.sum() })
 }
 
 /// MiB: `64`, `64MB`, `64 MiB` and `64m` are the same, `1G` is 1024.

@@ -227,23 +227,38 @@ fn a_node_without_the_clusters_key_or_passwords_is_added_only_by_force() {
 }
 
 #[test]
-fn a_founder_needs_the_clusters_password_until_it_has_entries() {
+fn a_node_runs_without_the_clusters_password_only_if_it_is_told_to_drop_it() {
     let (mut nodes, all) = (Nodes::new(3), [1, 2, 3]);
     fs::write(nodes.path("admin"), "two").unwrap();
     let password = "--admin-password-file admin";
     [1, 2].into_iter().for_each(|id| nodes.start(id, &all, &format!("--create {password}")));
     nodes.await_ready(1);
-    let mut command = nodes.program(&nodes.serve(3, &all, "--create"));
-    let output = fs::File::create(nodes.path("3.out")).unwrap();
-    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(output);
-    let mut node = KillOnDrop(command.spawn().unwrap());
-    assert!(!until("the node to stop", || node.0.try_wait().unwrap()).success());
-    assert!(nodes.output(3).contains("lacks that node's passwords"), "{}", nodes.output(3));
-    // The second start is that of a member whose turn in a rolling restart has not come yet.
-    for flags in [password, ""] {
+    let stops = |nodes: &Nodes, flags: &str, why: &str| {
+        let mut command = nodes.program(&nodes.serve(3, &all, flags));
+        let output = fs::File::create(nodes.path("3.out")).unwrap();
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(output);
+        let mut node = KillOnDrop(command.spawn().unwrap());
+        assert!(!until("the node to stop", || node.0.try_wait().unwrap()).success());
+        assert!(nodes.output(3).contains(why), "{}", nodes.output(3));
+    };
+    let runs = |nodes: &mut Nodes, flags: &str| {
         nodes.start(3, &all, flags);
         nodes.await_ready(3);
         nodes.stop(3);
+    };
+    stops(&nodes, "--create", "lacks that node's passwords");
+    runs(&mut nodes, &format!("--create {password}"));
+    let drop = "--drop-safeguards admin-password-file";
+    stops(&nodes, "", drop);
+    stops(&nodes, "--drop-safeguards password-file,encryption-key-file", drop);
+    stops(&nodes, &format!("{password} {drop}"), "both in use and dropped");
+
+    let report = nodes.run("restore --from 3 --dir restored").unwrap();
+    assert!(report.contains("--peers 1=ADDRESS --admin-password-file FILE\n"), "{report}");
+
+    // The last start is that of a member whose turn in a rolling restart has not come yet.
+    for flags in [drop, drop, ""] {
+        runs(&mut nodes, flags);
     }
 }
 
@@ -278,9 +293,7 @@ fn every_subcommand_refuses_a_wrong_key_and_changes_nothing() {
     nodes.write_canaries(1);
     nodes.stop(1);
     let before = tree(&nodes.path("1"));
-    for command in
-        [&nodes.serve(1, &[1], "--create"), "rescue --dir 1 --yes", "restore --from 1 --dir 2"]
-    {
+    for command in [&nodes.serve(1, &[1], ""), "rescue --dir 1 --yes", "restore --from 1 --dir 2"] {
         for flags in ["", "--encryption-key-file new.key"] {
             let error = nodes.run(&format!("{command} {flags}")).unwrap_err();
             let parts = [&nodes.key_id("old.key"), "--encryption-key-file"];

@@ -41,6 +41,7 @@ mod upgrade;
 
 // Simulates a full disk with a file size limit.
 #[cfg(target_os = "linux")]
+mod first_start;
 mod full_disk;
 
 // Reads the memory of a process from /proc.

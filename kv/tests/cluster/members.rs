@@ -307,7 +307,7 @@ fn only_a_founder_refuses_two_nodes_at_one_address() {
     let dir = temp_dir();
     let serve = |name: &str, others: &str, flags: &[&str]| {
         let mut command = Command::new(PROGRAM);
-        command.args(["serve", "--id=1", "--create", "--stop-with-stdin", "--dir"]);
+        command.args(["serve", "--id=1", "--stop-with-stdin", "--dir"]);
         command.arg(dir.path().join(name)).args(flags);
         command.args(["--listen=127.0.0.1:0", "--raft-listen=127.0.0.1:0"]);
         let output = command.arg(format!("--peers=1=127.0.0.1:1@2{others}")).output().unwrap();
@@ -316,12 +316,14 @@ fn only_a_founder_refuses_two_nodes_at_one_address() {
     let held = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = held.local_addr().unwrap().port();
     let shared = format!(",2=127.0.0.1:3@{port},3=localhost:4@{port}");
-    let (has_run, error) = serve("new", &shared, &[]);
+    let (has_run, error) = serve("new", &shared, &["--create"]);
     assert!(!has_run && error.contains("both node 2 and node 3"), "{error}");
     assert!(!dir.path().join("new").exists());
-    for (name, others, flags) in
-        [("joins", &*shared, &["--join"][..]), ("old", "", &[]), ("old", &shared, &[])]
-    {
+    for (name, others, flags) in [
+        ("joins", &*shared, &["--create", "--join"][..]),
+        ("old", "", &["--create"]),
+        ("old", &shared, &[]),
+    ] {
         let (has_run, error) = serve(name, others, flags);
         assert!(has_run, "{name}: {error}");
     }

@@ -1,13 +1,16 @@
-//! Stores what handshakes compare: the peers' log ids, and the origin and identity of the cluster.
+//! Stores what nodes compare when they connect: the peers' log ids, the origin and identity of the
+//! cluster, and this node's safeguards.
 
 use hardlog::{Batch, Log, LogId};
 
+use super::Driver;
 use crate::{
     boot::{self, SeenPeers},
     core::ClusterIdentity,
     membership::Membership,
     message::NodeId,
     origin::{self, Origin},
+    safeguards::Safeguards,
 };
 
 pub(super) struct PeerRecords {
@@ -15,8 +18,19 @@ pub(super) struct PeerRecords {
     seen: SeenPeers,
     origin: Origin,
     identity: Option<ClusterIdentity>,
+    safeguards: Option<Safeguards>,
     seen_is_dirty: bool,
     cluster_is_dirty: bool,
+    safeguards_are_dirty: bool,
+}
+
+impl Driver {
+    /// Has the next batch record the node's safeguards, if they have changed. On a full disk the
+    /// node runs without that write, and the log keeps its earlier record until there is space.
+    pub(crate) fn record_safeguards(&mut self, own: Safeguards) {
+        let (records, record) = (&mut self.peer_records, Safeguards { encryption: false, ..own });
+        records.safeguards_are_dirty |= records.safeguards.replace(record) != Some(record);
+    }
 }
 
 impl PeerRecords {
@@ -28,8 +42,10 @@ impl PeerRecords {
             seen: boot::seen_peers(log).unwrap_or_default(),
             origin: Origin::stored(slot).unwrap_or(founded),
             identity: origin::stored_identity(slot),
+            safeguards: Safeguards::stored(slot),
             seen_is_dirty: false,
             cluster_is_dirty: false,
+            safeguards_are_dirty: false,
         }
     }
 
@@ -54,7 +70,7 @@ impl PeerRecords {
     }
 
     pub(super) fn is_dirty(&self) -> bool {
-        self.seen_is_dirty || self.cluster_is_dirty
+        self.seen_is_dirty || self.cluster_is_dirty || self.safeguards_are_dirty
     }
 
     /// Adds the changed slots to `batch`.
@@ -65,6 +81,9 @@ impl PeerRecords {
         if self.cluster_is_dirty {
             self.origin.store(self.identity, batch);
         }
+        if let Some(safeguards) = self.safeguards.filter(|_| self.safeguards_are_dirty) {
+            safeguards.store(batch);
+        }
     }
 
     /// Records that the batch was written. Returns whether it changed a slot.
@@ -72,6 +91,7 @@ impl PeerRecords {
         let was_dirty = self.is_dirty();
         self.seen_is_dirty = false;
         self.cluster_is_dirty = false;
+        self.safeguards_are_dirty = false;
         was_dirty
     }
 }

@@ -281,7 +281,7 @@ impl Driver {
         if self.peer_records.written() {
             // DURABILITY: the peers' identities must survive a restart of the entire cluster. They
             // are in a promise slot, because forgetting them would let an older copy of a peer's
-            // disk be accepted. Nothing waits for this sync.
+            // disk be accepted. So must the safeguards. Nothing waits for this sync.
             self.request_sync(ticket);
         }
         if self.rollback_guard.written(ticket) {

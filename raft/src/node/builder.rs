@@ -1,7 +1,7 @@
 //! Starts a node with settings beyond its [`NodeConfig`].
 
 use super::{Contacts, Node, NodeConfig, RepairConfig, start};
-use crate::{Error, Policy, StateMachine};
+use crate::{Error, Policy, StateMachine, safeguards::Safeguards};
 
 /// With [`NodeConfig::SNAPSHOT_AUTO`]: the least bytes of log between two snapshots.
 const AUTO_INTERVAL_MIN: u64 = 64 << 20;
@@ -17,13 +17,14 @@ pub struct NodeBuilder {
     pub(super) repair: RepairConfig,
     pub(super) policy: Policy,
     pub(super) safeguards: u32,
+    pub(super) dropped: Safeguards,
 }
 
 impl Node {
     /// Prepares a node. Unlike [`Node::start`], it repairs a corrupt log from its peers by default.
     pub fn builder(config: NodeConfig) -> NodeBuilder {
-        let (contacts, repair, policy) = Default::default();
-        NodeBuilder { config, contacts, repair, policy, safeguards: 0 }
+        let (contacts, repair, policy, dropped) = Default::default();
+        NodeBuilder { config, contacts, repair, policy, safeguards: 0, dropped }
     }
 }
 
@@ -44,11 +45,19 @@ impl NodeBuilder {
     }
 
     /// Declares how the application protects this node's data, for example with a password. The
-    /// application assigns the bits. A node that lacks a member's bit, or a member's encryption, is
-    /// added only by a [forced](super::ChangeRequest::force) change. A founder that lacks one stops
-    /// before it stores its first entry.
+    /// application assigns the bits. The log records them, and a later start without one fails.
+    ///
+    /// A node that lacks a member's bit, or a member's encryption, is added only by a
+    /// [forced](super::ChangeRequest::force) change. Otherwise it stops before it stores an entry.
     pub fn safeguards(self, safeguards: u32) -> Self {
         Self { safeguards, ..self }
+    }
+
+    /// Lets the node run without these safeguards, although its log records them or its peers have
+    /// them. One start is enough. Set it only when an operator asks for it. The start fails if the
+    /// node has one of them, so that the setting cannot stay on for a safeguard that is in use.
+    pub fn drop_safeguards(self, dropped: Safeguards) -> Self {
+        Self { dropped, ..self }
     }
 
     /// Opens the log, restores the state machine and starts the node's threads.

@@ -26,8 +26,7 @@ pub struct NodeConfig {
     pub dir: PathBuf,
     /// The Raft settings.
     pub raft: Config,
-    /// The log's options. Set `create_if_missing` only for the first start, demos and tests: with
-    /// it, a node that lost its directory starts empty and could vote twice in one term.
+    /// The log's options. `create_if_missing` has the effect of [`NodeConfig::first_start`].
     ///
     /// Each node chooses compression and encryption keys for its own log. Nodes exchange plaintext,
     /// so set [`NodeConfig::security`] if the log is encrypted.
@@ -80,6 +79,9 @@ impl NodeConfig {
 
     /// Whether to create the log. Pass `true` only when an operator initialises the node, never
     /// because the directory is missing: a node that lost its log could vote twice in one term.
+    ///
+    /// The start fails with [`Error::UsedLog`](crate::Error::UsedLog) once the log has a term or an
+    /// entry, so the setting cannot stay on. Until then, a first start can be repeated.
     #[must_use]
     pub fn first_start(mut self, first_start: bool) -> Self {
         self.log = self.log.create_if_missing(first_start);

@@ -252,10 +252,11 @@ impl Runner {
             Notice::Capacity(bytes) => drop(peers.capacities.insert(from, bytes)),
             Notice::Reached(address) => {
                 peers.reached_at.insert(from, address);
-                // This starts each connection, and the peer may have restarted with other settings.
-                self.safeguards.announced.remove(&from);
+                // This notice starts each connection.
+                self.safeguards.on_connection(from);
             }
-            Notice::Safeguards(own) => drop(self.safeguards.announced.insert(from, own)),
+            Notice::Safeguards(own) => self.safeguards.on_announcement(from, own),
+            Notice::AddedByForce => self.safeguards.on_forced_addition(),
             // Only release 0.1.7 needs this notice.
             Notice::ReportsArrivals => {}
             Notice::Silent(who) if self.driver.core().leader() == Some(from) => {

@@ -1,17 +1,15 @@
-//! Keeps a node from joining if it would protect the data less than the members do.
+//! Compares a running node's [`Safeguards`] with those that its peers announce on each connection.
 //!
-//! Every node announces its [`Safeguards`] on each connection. A new node must be connected, and must
-//! have every safeguard that the leader has or that a member has announced to it. An earlier release
-//! announces nothing, and so cannot show that. A forced change is not checked.
+//! A node checks itself until it has both an entry and a record of its safeguards. It ignores the
+//! messages of a peer that protects the data better, and stops. A leader that adds a node by force
+//! exempts it with a notice, for which a joining node waits before it stops.
 //!
-//! No leader adds a founder, so that checks itself: until it has an entry, it stops if another founder
-//! announces a safeguard that it lacks.
-//!
-//! A member with entries is never refused, because a safeguard is introduced with a rolling restart.
+//! A leader also compares a node before it adds it, so that the operator gets the refusal and the
+//! membership stays as it is. An earlier release announces nothing, and so cannot pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hardlog::Index;
+use hardlog::{Index, Log};
 
 use super::Runner;
 use crate::{
@@ -19,19 +17,26 @@ use crate::{
     core::{Change, Refused},
     error::Error,
     message::{Body, Message, NodeId},
-    transport::Safeguards,
+    safeguards::{Protection, Safeguards},
+    transport::Notice,
 };
 
-/// Election timeouts within which a new node must announce its safeguards.
+/// Election timeouts within which an announcement or an exemption must arrive.
 const ANNOUNCEMENT_TIMEOUTS: u32 = 2;
 
-/// The known safeguards, and the addition that waits for those of its node.
+/// The known safeguards, and what waits for a peer's notice.
 pub(super) struct SafeguardCheck {
-    own: Safeguards,
+    protection: Protection,
+    /// The log has entries but no record, and the node has not met a leader since its start.
+    is_unconfirmed: bool,
     /// What each peer has announced on its latest connection.
-    pub(super) announced: BTreeMap<NodeId, Safeguards>,
-    /// The peers whose announcements, if any, have reached this founder.
+    announced: BTreeMap<NodeId, Safeguards>,
+    /// The peers whose announcements, if any, have reached this node.
     heard: BTreeSet<NodeId>,
+    /// The last peer whose messages this node has ignored, and the ticks since it first did so.
+    ignored: Option<(NodeId, u32)>,
+    /// The nodes that this leader has added by force, until they have an entry.
+    forced: BTreeSet<NodeId>,
     waiting: Option<Addition>,
 }
 
@@ -44,50 +49,95 @@ struct Addition {
 }
 
 impl SafeguardCheck {
-    pub(super) fn new(own: Safeguards) -> Self {
-        Self { own, announced: BTreeMap::new(), heard: BTreeSet::new(), waiting: None }
+    pub(super) fn new(mut protection: Protection, log: &Log) -> Self {
+        let has_entries = log.next_log_index() > 1;
+        // A log cannot be encrypted in place, so a cluster has plain members while it changes.
+        protection.dropped.encryption |= has_entries;
+        Self {
+            protection,
+            is_unconfirmed: has_entries && Safeguards::stored(|slot| log.meta(slot)).is_none(),
+            announced: BTreeMap::new(),
+            heard: BTreeSet::new(),
+            ignored: None,
+            forced: BTreeSet::new(),
+            waiting: None,
+        }
+    }
+
+    /// Forgets what `peer` has announced, because it may have restarted with other settings.
+    pub(super) fn on_connection(&mut self, peer: NodeId) {
+        self.announced.remove(&peer);
+        self.heard.remove(&peer);
+    }
+
+    pub(super) fn on_announcement(&mut self, peer: NodeId, safeguards: Safeguards) {
+        self.announced.insert(peer, safeguards);
+    }
+
+    pub(super) fn on_forced_addition(&mut self) {
+        self.protection.dropped = Safeguards::ALL;
     }
 }
 
 impl Runner {
-    /// A node that waits to be added has no members until it has an entry.
-    fn is_empty_founder(&self) -> bool {
-        let core = self.driver.core();
-        core.last_id().index == 0 && core.membership().members().contains_key(&core.id())
+    fn must_match_peers(&self) -> bool {
+        self.safeguards.is_unconfirmed || self.driver.core().last_id().index == 0
     }
 
-    /// Fails if this node is a founder without entries, and lacks a safeguard of another founder.
-    pub(super) fn check_founder_safeguards(&self) -> Result<(), Error> {
-        if !self.is_empty_founder() {
-            return Ok(());
-        }
-        let SafeguardCheck { own, announced, .. } = &self.safeguards;
-        for &peer in self.driver.core().membership().members().keys() {
-            let Some(required) = announced.get(&peer) else { continue };
-            let encryption = required.encryption && !own.encryption;
-            let application = required.application & !own.application;
-            if encryption || application != 0 {
-                return Err(Error::LacksSafeguards { peer, encryption, application });
+    fn notice_ticks_max(&self) -> u32 {
+        self.config.election_ticks_max.saturating_mul(ANNOUNCEMENT_TIMEOUTS)
+    }
+
+    /// Fails if this node lacks a safeguard that it needs. Otherwise has its own recorded.
+    pub(super) fn check_own_safeguards(&mut self) -> Result<(), Error> {
+        if self.must_match_peers() {
+            let SafeguardCheck { protection, announced, ignored, .. } = &self.safeguards;
+            let overdue = ignored.filter(|(_, ticks)| *ticks >= self.notice_ticks_max());
+            let members = self.driver.core().membership().members().keys().copied();
+            for peer in members.chain(overdue.map(|(peer, _)| peer)) {
+                protection.check(announced.get(&peer).copied().unwrap_or_default()).map_err(
+                    |Safeguards { encryption, application }| Error::LacksSafeguards {
+                        peer,
+                        encryption,
+                        application,
+                    },
+                )?;
             }
+        }
+        // A leader's announcement precedes its messages, and a voter's precedes its vote.
+        self.safeguards.is_unconfirmed &= self.driver.core().leader().is_none();
+        if !self.safeguards.is_unconfirmed {
+            self.driver.record_safeguards(self.safeguards.protection.own);
         }
         Ok(())
     }
 
-    /// Whether `message` must be dropped, because it may bring a founder its first data ahead of the
-    /// sender's announcement. Data has its own connections, and the leader sends it again. Any other
-    /// message follows the announcement, or shows that an earlier release makes none.
-    pub(super) fn may_precede_safeguards(&mut self, message: &Message) -> bool {
-        if !self.is_empty_founder() || self.safeguards.announced.contains_key(&message.from) {
-            return false;
+    /// Whether the node may act on `message`. If it lacks a safeguard of the sender, it takes not
+    /// even the term, so that its first start can be repeated.
+    pub(super) fn is_safe_to_receive(&mut self, message: &Message) -> bool {
+        if !self.must_match_peers() {
+            return true;
         }
-        if matches!(message.body, Body::Append { .. } | Body::Snapshot(_)) {
-            return !self.safeguards.heard.contains(&message.from);
+        let SafeguardCheck { protection, announced, heard, ignored, .. } = &mut self.safeguards;
+        match announced.get(&message.from) {
+            Some(required) if protection.check(*required).is_ok() => true,
+            Some(_) => {
+                *ignored = Some((message.from, ignored.map_or(0, |(_, ticks)| ticks)));
+                false
+            }
+            // Data has its own connections, so it can overtake the announcement. It is sent again.
+            None if matches!(message.body, Body::Append { .. } | Body::Snapshot(_)) => {
+                heard.contains(&message.from)
+            }
+            // Any other message follows the announcement, so the sender is an earlier release.
+            None => {
+                heard.insert(message.from);
+                true
+            }
         }
-        self.safeguards.heard.insert(message.from);
-        false
     }
 
-    /// Passes a request to the driver. An addition must first pass the check.
+    /// Passes a request to the driver. An addition must first pass the check, unless it is forced.
     pub(super) fn check_safeguards(&mut self, request: AdminRequest) {
         match request {
             AdminRequest::Change(Change::AddLearner { .. }, call)
@@ -98,11 +148,28 @@ impl Runner {
             AdminRequest::Change(change @ Change::AddLearner { id, .. }, call) => {
                 self.check_addition(Addition { id, change, call, ticks: 0 });
             }
+            AdminRequest::ForceChange(ref change @ Change::AddLearner { id, .. }, _)
+                if self.driver.core().check_change(change).is_ok() =>
+            {
+                self.safeguards.forced.insert(id);
+                self.driver.admin_request(request);
+            }
             request => self.driver.admin_request(request),
         }
     }
 
     pub(super) fn tick_safeguards(&mut self) {
+        if let Some((_, ticks)) = &mut self.safeguards.ignored {
+            *ticks = ticks.saturating_add(1);
+        }
+        let core = self.driver.core();
+        self.safeguards.forced.retain(|id| {
+            let mut followers = core.followers().into_iter().flatten();
+            followers.any(|(follower, peer)| follower == id && peer.matched == 0)
+        });
+        for id in &self.safeguards.forced {
+            self.transport.send_notice(*id, Notice::AddedByForce);
+        }
         if let Some(addition) = self.safeguards.waiting.take() {
             self.check_addition(Addition { ticks: addition.ticks + 1, ..addition });
         }
@@ -110,13 +177,12 @@ impl Runner {
 
     /// Starts the addition, refuses it, or keeps it until the next tick.
     fn check_addition(&mut self, addition: Addition) {
-        let ticks_max = self.config.election_ticks_max.saturating_mul(ANNOUNCEMENT_TIMEOUTS);
         let is_possible = self.driver.core().check_change(&addition.change).map(drop);
         match is_possible.and_then(|()| self.compare_safeguards(addition.id)) {
             Ok(()) => {
                 self.driver.admin_request(AdminRequest::Change(addition.change, addition.call))
             }
-            Err(Refused::SafeguardsUnknown(_)) if addition.ticks < ticks_max => {
+            Err(Refused::SafeguardsUnknown(_)) if addition.ticks < self.notice_ticks_max() => {
                 self.safeguards.waiting = Some(addition);
             }
             Err(refused) => addition.call.answer(Ok(Err(refused))),
@@ -124,24 +190,17 @@ impl Runner {
     }
 
     fn compare_safeguards(&self, id: NodeId) -> Result<(), Refused> {
-        let SafeguardCheck { own, announced, .. } = &self.safeguards;
+        let SafeguardCheck { protection, announced, .. } = &self.safeguards;
         let members = self.driver.core().membership().members().keys();
-        let mut required = *own;
-        for member in members.filter_map(|member| announced.get(member)) {
-            required.encryption |= member.encryption;
-            required.application |= member.application;
-        }
-        if required == Safeguards::default() {
-            return Ok(());
-        }
+        let members = members.filter_map(|member| announced.get(member).copied());
+        let required = members.fold(protection.own, Safeguards::with);
         // A node that has stopped may come back with other settings.
         let found = announced.get(&id).filter(|_| self.transport.is_connected_from(id));
-        let found = found.ok_or(Refused::SafeguardsUnknown(id))?;
-        let encryption = required.encryption && !found.encryption;
-        let application = required.application & !found.application;
-        match encryption || application != 0 {
-            true => Err(Refused::LacksSafeguards { id, encryption, application }),
-            false => Ok(()),
-        }
+        let candidate =
+            Protection { own: found.copied().unwrap_or_default(), ..Default::default() };
+        candidate.check(required).map_err(|Safeguards { encryption, application }| match found {
+            Some(_) => Refused::LacksSafeguards { id, encryption, application },
+            None => Refused::SafeguardsUnknown(id),
+        })
     }
 }

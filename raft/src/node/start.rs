@@ -41,7 +41,7 @@ use crate::{
     status::{RecoveryState, Status, StatusCell},
     tasks::Report,
     trace::EventKind,
-    transport::{Admission, Deliver, Notice, PeerContext, Safeguards, Settings, Transport},
+    transport::{Admission, Deliver, Notice, PeerContext, Settings, Transport},
     view::View,
 };
 
@@ -50,12 +50,13 @@ use crate::{
 const COUNTER_RAISE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result<Node, Error> {
-    let NodeBuilder { mut config, contacts, repair, policy, safeguards } = builder;
+    let NodeBuilder { mut config, contacts, repair, policy, safeguards, dropped } = builder;
     config.raft.check()?;
     if config.id == 0 || !config.peers.contains_key(&config.id) {
         return Err(Error::NotAPeer(config.id));
     }
-    let mut startup = Startup::new(config.id, config.cluster, &config.raft);
+    let mut startup = Startup::new(config.id, config.cluster, &config.raft, &config.log)
+        .with_safeguards(safeguards, dropped)?;
     if repair.is_on() {
         let examine = || Log::examine(&config.dir, config.log.clone());
         let fs = DiskFs::new(&config.dir);
@@ -79,7 +80,6 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
         contacts,
         repair,
         policy,
-        safeguards,
         startup,
         handle,
         threads,
@@ -143,8 +143,6 @@ pub(super) struct NodeContext {
     pub(super) contacts: Contacts,
     pub(super) repair: RepairConfig,
     policy: Policy,
-    /// See [`NodeBuilder::safeguards`].
-    safeguards: u32,
     pub(super) startup: Startup,
     pub(super) handle: Handle,
     /// The worker threads, which are joined at shutdown.
@@ -241,7 +239,7 @@ impl NodeContext {
             };
             Ok((node.transport(&info, parts)?, counters))
         })?;
-        let safeguards = self.announce(&transport, &log);
+        self.announce(&transport, &log);
         let (applier, queue) = ApplyQueue::new();
         let worker = Applier {
             machine,
@@ -265,7 +263,7 @@ impl NodeContext {
         Ok(Runner {
             announced: boot.configurations.last().cloned().unwrap_or_default(),
             watchdog: Some(watchdog),
-            safeguards: SafeguardCheck::new(safeguards),
+            safeguards: SafeguardCheck::new(self.startup.protection, &log),
             peers: Peers::new(
                 &self.config,
                 &self.contacts,
@@ -287,14 +285,11 @@ impl NodeContext {
         })
     }
 
-    /// Tells the peers what this node can do, and returns the safeguards among that.
-    fn announce(&self, transport: &Transport, log: &Log) -> Safeguards {
-        let encryption = log.mode() == hardlog::Mode::Encrypted;
-        let safeguards = Safeguards { encryption, application: self.safeguards };
+    /// Tells the peers what this node can do.
+    fn announce(&self, transport: &Transport, log: &Log) {
         transport.announce(&Notice::Capacity(Config::command_capacity(log.batch_max())));
         transport.announce(&Notice::ReportsArrivals);
-        transport.announce(&Notice::Safeguards(safeguards));
-        safeguards
+        transport.announce(&Notice::Safeguards(self.startup.protection.own));
     }
 
     /// Starts the snapshot transfer worker.

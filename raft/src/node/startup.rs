@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
 use hardlog::{
     Error as LogError, Log, Options, RecoveryReport,
     fs::Fs,
@@ -11,12 +12,13 @@ use hardlog::{
 
 use crate::{
     boot::{self, Boot},
-    config::Config,
+    config::{Config, ConfigError},
     error::Error,
     identity,
     membership::Membership,
     message::NodeId,
     restriction,
+    safeguards::{Protection, Safeguards},
     state_machine::StateMachine,
     status::{RecoveryState, VotingRestriction},
 };
@@ -35,6 +37,9 @@ pub(crate) struct Startup {
     id: NodeId,
     cluster: u64,
     abstain: bool,
+    /// The settings allow the node to start without a log.
+    is_first_start: bool,
+    pub(crate) protection: Protection,
     /// The largest batch that the log must accept.
     pub(crate) batch_needed: u64,
     /// Whether damage found at start-up leads to recovery mode. That needs repair from peers, and
@@ -44,9 +49,34 @@ pub(crate) struct Startup {
 
 impl Startup {
     /// The start-up of a node that does not repair its log from peers.
-    pub(crate) fn new(id: NodeId, cluster: u64, raft: &Config) -> Self {
-        let batch_needed = raft.batch_needed();
-        Self { id, cluster, abstain: raft.abstain, batch_needed, can_recover: false }
+    pub(crate) fn new(id: NodeId, cluster: u64, raft: &Config, log: &Options) -> Self {
+        // A log opens with a key only if it is encrypted.
+        let own = Safeguards { encryption: !log.master_keys().is_empty(), application: 0 };
+        Self {
+            id,
+            cluster,
+            abstain: raft.abstain,
+            is_first_start: log.creates_if_missing(),
+            protection: Protection { own, dropped: Safeguards::default() },
+            batch_needed: raft.batch_needed(),
+            can_recover: false,
+        }
+    }
+
+    /// Sets the application's safeguards, and those that the operator drops.
+    pub(crate) fn with_safeguards(
+        self,
+        application: u32,
+        dropped: Safeguards,
+    ) -> Result<Self, ConfigError> {
+        let own = Safeguards { application, ..self.protection.own };
+        if dropped.without(own) != dropped {
+            return Err(ConfigError(
+                "a safeguard is both in use and dropped; remove its setting, or remove it from the \
+                 dropped ones (--drop-safeguards in hardlog-kv)",
+            ));
+        }
+        Ok(Self { protection: Protection { own, dropped }, ..self })
     }
 
     /// Enables recovery mode if the node has a peer. `configured` is the number of nodes in its
@@ -71,6 +101,12 @@ impl Startup {
         examined: Examined,
         on_open: impl FnOnce(&RecoveryReport),
     ) -> Result<(OpenedLog, RecoveryReport), Error> {
+        // If a used log accepted the setting, it could stay on until the day that the log is missing.
+        if self.is_first_start
+            && !matches!(&examined, Examined::Open(log, _) if identity::is_fresh(log))
+        {
+            return Err(Error::UsedLog);
+        }
         match examined {
             Examined::Open(mut log, report) => {
                 on_open(&report);
@@ -78,14 +114,21 @@ impl Startup {
                 Ok((OpenedLog::Log(log), *report))
             }
             Examined::Patient(damaged) => {
+                self.check_safeguards(|slot| damaged.meta(slot))?;
                 Ok((OpenedLog::Damaged(damaged), RecoveryReport::default()))
             }
             _ => Err(Error::NotMended("unsupported kind of corruption".to_owned())),
         }
     }
 
-    /// Checks the log's batch limit and owner, and syncs the recovered state.
+    fn check_safeguards(self, slot: impl Fn(u64) -> Option<Bytes>) -> Result<(), Error> {
+        let checked = self.protection.check(Safeguards::stored(slot).unwrap_or_default());
+        checked.map_err(|lacking| Error::DropsSafeguards { application: lacking.application })
+    }
+
+    /// Checks the log's safeguards, batch limit and owner, and syncs the recovered state.
     pub(crate) fn prepare(self, log: &mut Log) -> Result<(), Error> {
+        self.check_safeguards(|slot| log.meta(slot))?;
         // A larger write would fail on every retry.
         if self.batch_needed > log.batch_max() {
             let batch_max = log.batch_max();

@@ -30,6 +30,7 @@ use crate::{
     Error, NodeId, boot, identity,
     membership::{Configuration, Member, Membership},
     payload::Payload,
+    safeguards::{Protection, Safeguards},
 };
 
 /// An upper bound on the bytes that an entry adds to a batch besides its payload.
@@ -52,6 +53,8 @@ pub struct Restore {
     pub id: NodeId,
     /// The id of the new cluster, random by default. It must differ from the original's.
     pub cluster: u64,
+    /// Whether an encrypted backup may be written to a log that is not encrypted. False by default.
+    pub drops_encryption: bool,
     source_cluster: u64,
     index: Index,
     /// The snapshot to start from, or index 0 to replay the log from its beginning.
@@ -106,6 +109,12 @@ pub enum RestoreError {
         /// The last entry that remains.
         last: Index,
     },
+    /// The backup is encrypted, and the new log would not be.
+    #[error(
+        "cannot restore an encrypted backup without a key for the new log: it would expose the \
+         data. Put a key into the options, or set `Restore::drops_encryption`"
+    )]
+    DropsEncryption,
 }
 
 impl Restore {
@@ -170,7 +179,17 @@ impl Restore {
         let base = bases.iter().rfind(|base| (base.index..=latest).contains(&index));
         let base = *base.ok_or(RestoreError::OutOfRange { index, earliest, latest })?;
         let cluster = RandomState::new().hash_one(source_cluster);
-        let plan = Self { id: 1, cluster, source_cluster, index, base, source, entries, snapshots };
+        let plan = Self {
+            id: 1,
+            cluster,
+            drops_encryption: false,
+            source_cluster,
+            index,
+            base,
+            source,
+            entries,
+            snapshots,
+        };
         plan.for_each_entry(|_| Ok(()))?;
         Ok(plan)
     }
@@ -193,9 +212,20 @@ impl Restore {
         self.entries.report().mode
     }
 
+    /// The safeguards with which the backup's node ran. The new node needs them too.
+    #[must_use]
+    pub fn safeguards(&self) -> Safeguards {
+        let encryption = self.source_mode() == Mode::Encrypted;
+        Safeguards { encryption, ..self.stored_safeguards().unwrap_or_default() }
+    }
+
+    fn stored_safeguards(&self) -> Option<Safeguards> {
+        Safeguards::stored(|slot| self.entries.report().summary.slot(slot))
+    }
+
     /// Creates the new node's log in `dir`, which must not hold a log. After a failure, empty the
-    /// directory and try again. The new log is encrypted only if `options` has keys, whatever the
-    /// backup's mode.
+    /// directory and try again. The new log is encrypted if `options` has keys, which an encrypted
+    /// backup requires unless [`Restore::drops_encryption`] is set.
     ///
     /// # Errors
     /// See [`RestoreError`].
@@ -208,6 +238,11 @@ impl Restore {
         if id == 0 || cluster == self.source_cluster {
             return Err(RestoreError::Identity);
         }
+        // The new log takes over the record of the application's bits, which its node then checks.
+        let own = Safeguards { encryption: !options.master_keys().is_empty(), ..self.safeguards() };
+        let dropped = Safeguards { encryption: self.drops_encryption, application: 0 };
+        let checked = Protection { own, dropped }.check(self.safeguards());
+        checked.map_err(|_| RestoreError::DropsEncryption)?;
         // The node records its address when it first leads.
         let membership = Membership::of([(id, Member::default())]);
         let mut log = Log::create_on(fs, options.first_index(0))?;
@@ -226,6 +261,9 @@ impl Restore {
         batch.reset(self.base.index + 1, snapshot);
         batch.save_hard_state(HardState { term, vote: None, commit: self.base.index });
         batch.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, membership.encode());
+        if let Some(safeguards) = self.stored_safeguards() {
+            safeguards.store(&mut batch);
+        }
         if let Some(id) = snapshot {
             let configuration = Configuration { index: id.index, membership: membership.clone() };
             let mut writer = log.snapshots().begin(id, &configuration.encode())?;

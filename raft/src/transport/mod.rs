@@ -64,7 +64,7 @@ pub(crate) use self::{
     admission::{Admission, History},
     endpoint::{Endpoint, Host},
     handshake::{Handshaker, PeerContext},
-    notice::{Notice, Safeguards},
+    notice::Notice,
 };
 use self::{
     dial::Dialler,

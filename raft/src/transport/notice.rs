@@ -13,6 +13,7 @@ use crate::{
     core::PeerState,
     member::Member,
     message::{HandoverNotice, NodeId},
+    safeguards::Safeguards,
 };
 
 /// The frame number that is reserved for notices.
@@ -53,15 +54,8 @@ pub(crate) enum Notice {
     Retired,
     /// How the sender protects its data.
     Safeguards(Safeguards),
-}
-
-/// How a node protects its data. The order of the fields is part of the wire format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Safeguards {
-    /// Its log is encrypted.
-    pub(crate) encryption: bool,
-    /// The bits that the application has declared.
-    pub(crate) application: u32,
+    /// Sent by the leader: it has added the receiver by force, which therefore may lack safeguards.
+    AddedByForce,
 }
 
 impl Notice {
@@ -82,6 +76,7 @@ impl Notice {
             Self::Handover(_) => 11,
             Self::Retired => 12,
             Self::Safeguards(_) => 13,
+            Self::AddedByForce => 14,
         }
     }
 
@@ -118,12 +113,13 @@ mod tests {
             Notice::Handover(HandoverNotice::Rate(9)),
             Notice::Retired,
             Notice::Safeguards(Safeguards { encryption: true, application: 5 }),
+            Notice::AddedByForce,
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();
             assert_eq!((bytes[0], notice.kind()), (kind, kind), "the kinds keep their numbers");
             assert_eq!(Notice::decode(&bytes), Some(notice));
-            bytes[0] = 14;
+            bytes[0] = 15;
             assert_eq!(Notice::decode(&bytes), None);
         }
         let request_for_free_space = [12, 0, 9, 1, 4];

@@ -40,6 +40,8 @@ pub const PAST_MEMBERS_SLOT: u64 = 13;
 /// from the initial membership. A term and the cluster's random identity may follow, each as a
 /// little-endian `u64`.
 pub const ORIGIN_SLOT: u64 = 14;
+/// The application's safeguards with which the node last ran, as the bits of a little-endian `u32`.
+pub const SAFEGUARDS_SLOT: u64 = 15;
 
 /// The value of [`ABSTAIN_SLOT`] if corruption may have destroyed a newer vote.
 pub const VOTE_IN_DOUBT: &[u8] = &[2];

@@ -12,7 +12,7 @@ use super::{
     super::{Driver, Output},
     cluster::{Machine, REPLACED, TestCluster},
 };
-use crate::{ProposeError, RoleName, tasks::Report};
+use crate::{ProposeError, RoleName, safeguards::Safeguards, tasks::Report};
 
 fn command(n: usize, len: usize) -> String {
     format!("{REPLACED}{n} {}", "x".repeat(len))
@@ -50,6 +50,26 @@ fn a_snapshot_is_due_once_small_entries_have_filled_enough_segments() {
         cluster.rounds(2);
     }
     assert!(cluster.machine(1).driver.log().snapshot_mark().is_some());
+}
+
+#[test]
+fn safeguards_are_recorded_durably_once_the_disk_accepts_writes() {
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    let full = cluster.machine(2).disk.kill_image();
+    full.set_capacity(Some(0));
+    cluster.restart(2, full.clone());
+    let own = Safeguards { encryption: false, application: 5 };
+    let stored = |cluster: &TestCluster| {
+        Safeguards::stored(|slot| cluster.machines[&2].driver.log().meta(slot))
+    };
+    cluster.machine(2).driver.record_safeguards(own);
+    cluster.rounds(20);
+    assert_eq!(stored(&cluster), None);
+    full.set_capacity(None);
+    cluster.rounds(100);
+    cluster.power_cut(2, hardlog::fs::sim::Model::Strict);
+    assert_eq!(stored(&cluster), Some(own));
 }
 
 #[test]

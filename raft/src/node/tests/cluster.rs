@@ -25,7 +25,7 @@ use crate::{
     state_machine::APPLY_BATCH_COMMANDS,
     trace::Tracer,
     transport::tests::ports::reserve_port,
-    types::{Contacts, RepairConfig},
+    types::{RepairConfig, Safeguards},
 };
 
 /// The size of a segment. It is small, because recovery scans the unused space too.
@@ -81,11 +81,13 @@ pub(super) struct Cluster {
     pub(super) repair: RepairConfig,
     /// The compression and keys of each node's log. Nodes that are not listed have plain logs.
     pub(super) logs: BTreeMap<NodeId, Options>,
+    /// The safeguards that each node declares, and those that it drops.
+    pub(super) safeguards: BTreeMap<NodeId, (u32, Safeguards)>,
     /// The segment size of the nodes that are started from now on.
     pub(super) segment_size: u64,
     pub(super) replies: Replies,
     /// Nodes that were started with `joining` set.
-    joined: Vec<NodeId>,
+    pub(super) joined: Vec<NodeId>,
     /// Keeps the ports of stopped nodes from being given to other tests.
     reserved_ports: Vec<TcpStream>,
     /// Comes after the nodes, so that it is deleted once they create no more files.
@@ -118,6 +120,7 @@ impl Cluster {
             tracer: Tracer::off(),
             repair: RepairConfig::off(),
             logs,
+            safeguards: BTreeMap::new(),
             segment_size: SEGMENT,
             replies: Replies::default(),
             joined: Vec::new(),
@@ -141,13 +144,7 @@ impl Cluster {
             peers: self.peers.clone(),
             dir: self.dir(id),
             raft: Config { joining: self.joined.contains(&id), ..raft },
-            log: self
-                .logs
-                .get(&id)
-                .cloned()
-                .unwrap_or_default()
-                .create_if_missing(true)
-                .segment_size(self.segment_size),
+            log: self.logs.get(&id).cloned().unwrap_or_default().segment_size(self.segment_size),
             snapshot_every_bytes: self.snapshot_every_bytes,
             keep_behind: 0,
             listener: None,
@@ -197,9 +194,12 @@ impl Cluster {
     fn restart_on(&mut self, id: NodeId, listener: Option<TcpListener>) -> Result<(), Error> {
         self.reserved_ports.extend(listener.as_ref().and_then(reserve_port));
         let machine = Journal::default();
-        let config = NodeConfig { listener, ..self.config(id) };
+        // A test that deletes a directory plays an operator who creates the node again.
+        let config = NodeConfig { listener, ..self.config(id) }.first_start(!self.dir(id).exists());
         let recorded = self.replies.record(machine.clone());
-        let node = Node::start_with(config, Contacts::default(), self.repair, recorded)?;
+        let (own, dropped) = self.safeguards.get(&id).copied().unwrap_or_default();
+        let node = Node::builder(config).repair(self.repair);
+        let node = node.safeguards(own).drop_safeguards(dropped).start(recorded)?;
         self.nodes.insert(id, (node, machine));
         Ok(())
     }

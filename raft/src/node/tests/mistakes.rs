@@ -49,7 +49,7 @@ fn the_identity_outlives_its_entry_and_its_leader_but_not_a_rescue() {
 fn a_node_that_met_another_cluster_before_it_was_added_joins_the_right_one() {
     let mut cluster = Cluster::start(3);
     cluster.write("before");
-    let mut log = open(&cluster, 4);
+    let mut log = Log::create(cluster.dir(4), cluster.config(4).log).unwrap();
     identity::claim(&mut log, 4, cluster.config(4).cluster).unwrap();
     let mut others = (1..=3).map(|id| (id, (LogId([9; 16]), 1))).collect();
     let mut batch = Batch::new();

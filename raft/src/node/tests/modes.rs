@@ -317,11 +317,16 @@ fn an_encrypted_backup_is_restored_under_another_key() {
         let error = Restore::plan_with_keys(cluster.dir(1), None, keys).unwrap_err();
         assert!(matches!(error, RestoreError::Log(LogError::Key { .. })), "{error}");
     }
-    let restore = Restore::plan_with_keys(cluster.dir(1), None, &[key(2), key(1)]).unwrap();
+    let mut restore = Restore::plan_with_keys(cluster.dir(1), None, &[key(2), key(1)]).unwrap();
     cluster.logs.insert(1, encrypted(&[2]));
     let (dir, listener) = (cluster.dir(9), TcpListener::bind("127.0.0.1:0").unwrap());
+    let refused = restore.write_to(&dir, Options::new()).unwrap_err();
+    assert!(matches!(refused, RestoreError::DropsEncryption) && !dir.exists(), "{refused}");
     restore.write_to(&dir, cluster.config(1).log).unwrap();
     assert!(!has_canary(&dir));
+    restore.drops_encryption = true;
+    restore.write_to(cluster.dir(10), Options::new().segment_size(1 << 20)).unwrap();
+    assert!(has_canary(&cluster.dir(10)));
     let (peers, journal) = ([(1, listener.local_addr().unwrap())].into(), Journal::default());
     let (listener, config) = (Some(listener), cluster.config(1));
     let config = NodeConfig { cluster: restore.cluster, peers, dir, listener, ..config };

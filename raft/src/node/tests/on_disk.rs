@@ -103,7 +103,8 @@ impl StateMachine for Counter {
 
 /// Starts a sole voter, and waits until it has applied its log.
 fn start(dir: &Path, machine: impl StateMachine) -> Node {
-    let node = Node::start(single(dir).first_start(true), machine).unwrap();
+    let is_new = hardlog::inspect::list_files(&hardlog::fs::DiskFs::new(dir)).is_err();
+    let node = Node::start(single(dir).first_start(is_new), machine).unwrap();
     until("the node leads", || node.handle().status().role == RoleName::Leader);
     block_on(node.handle().read_async()).unwrap();
     node
@@ -180,8 +181,8 @@ fn a_failed_apply_stops_the_node_and_is_repeated_at_the_next_start() {
 fn a_machine_with_entries_that_no_log_can_supply_is_refused() {
     let (dir, counter) = (temp_dir(), Counter::default());
     propose(&start(dir.path(), counter.clone()).handle(), "add").unwrap();
-    let is_refused = |dir: &Path| {
-        let started = Node::start(single(dir).first_start(true), counter.clone());
+    let is_refused = |log: &Path| {
+        let started = Node::start(single(log).first_start(log != dir.path()), counter.clone());
         matches!(started, Err(Error::StateMachineAhead { .. }))
     };
     let new = temp_dir();

@@ -133,11 +133,11 @@ fn a_node_that_may_have_lost_a_vote_starts_only_after_a_rescue() {
 #[test]
 fn a_node_with_an_unlisted_id_or_an_invalid_configuration_does_not_start() {
     let cluster = alone();
-    let config = NodeConfig { id: 4, dir: cluster.dir(4), ..cluster.config(1) };
+    let config = NodeConfig { id: 4, dir: cluster.dir(4), ..cluster.config(1) }.first_start(true);
     let refused = Node::start(config, Journal::default()).unwrap_err();
     assert!(matches!(refused, Error::NotAPeer(4)), "{refused}");
     let raft = Config { heartbeat_ticks: 0, ..Config::production() };
-    let config = NodeConfig { raft, dir: cluster.dir(5), ..cluster.config(1) };
+    let config = NodeConfig { raft, dir: cluster.dir(5), ..cluster.config(1) }.first_start(true);
     let refused = Node::start(config, Journal::default()).unwrap_err();
     assert!(matches!(refused, Error::Config(_)), "{refused}");
     assert!(!cluster.dir(4).exists() && !cluster.dir(5).exists(), "no directory must be created");
@@ -153,7 +153,7 @@ fn limits_that_exceed_one_batch_are_refused_at_start_up() {
         |raft: &mut Config| raft.append_bytes_max += 1,
         |raft: &mut Config| raft.unsaved_bytes_max += 1,
     ] {
-        let mut config = NodeConfig { dir: cluster.dir(5), ..cluster.config(1) };
+        let mut config = NodeConfig { dir: cluster.dir(5), ..cluster.config(1) }.first_start(true);
         config.listener = Some(std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         config.raft = Config::production().within_batch(SEGMENT / 2);
         assert_eq!(config.raft, fits, "the node runs with these limits");
@@ -169,7 +169,7 @@ fn limits_that_exceed_one_batch_are_refused_at_start_up() {
 #[test]
 fn a_node_does_not_start_with_an_insecure_non_loopback_address() {
     let cluster = alone();
-    let mut config = cluster.config(1);
+    let mut config = cluster.config(1).first_start(true);
     config.dir = cluster.dir(6);
     config.peers.insert(2, "192.0.2.1:9".parse().unwrap());
     config.listener = Some(std::net::TcpListener::bind("127.0.0.1:0").unwrap());
@@ -300,7 +300,8 @@ fn founders_beyond_the_limits_of_a_membership_are_a_configuration_error() {
         cluster.peers = ids.map(|id| (id, address)).collect();
         let mut contacts = crate::types::Contacts::default();
         contacts.about.insert(1, vec![0; about_len].into());
-        let started = Node::builder(cluster.config(1)).contacts(contacts).start(Journal::default());
+        let config = cluster.config(1).first_start(true);
+        let started = Node::builder(config).contacts(contacts).start(Journal::default());
         assert!(matches!(started, Err(Error::Config(_))), "{started:?}");
     }
 }

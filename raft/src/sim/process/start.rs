@@ -69,7 +69,7 @@ pub(in crate::sim) enum Start {
 
 impl NodeParams {
     fn startup(&self) -> Startup {
-        let mut startup = Startup::new(self.id, self.cluster, &self.config);
+        let mut startup = Startup::new(self.id, self.cluster, &self.config, &self.options);
         // The limit has an allowance for metadata that exceeds a whole simulated segment. Segments
         // are that small so that a run rotates them often.
         startup.batch_needed = 0;

@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::Options;
+use hardlog::{Options, fs::DiskFs, inspect::list_files};
 use hardlog_raft::{
     Command, Config, FrozenSnapshot, Handle, Node, NodeConfig, NodeId, RoleName, StateMachine,
     membership::{Change, Member},
@@ -108,13 +108,14 @@ impl ServerArgs {
             ..Config::classic()
         }
         .within_batch(SEGMENT / 2);
+        let is_new = matches!(list_files(&DiskFs::new(&dir)), Err(hardlog::Error::NotALog { .. }));
         Ok(NodeConfig {
             id: self.id,
             cluster: 7,
             peers: self.peers.clone(),
+            log: Options::new().create_if_missing(is_new).segment_size(SEGMENT),
             dir,
             raft,
-            log: Options::new().create_if_missing(true).segment_size(SEGMENT),
             snapshot_every_bytes: self.snapshot_every_bytes,
             keep_behind: self.keep_behind,
             listener: Some(listener),
