@@ -58,7 +58,10 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     if let Some(file) = &key_files.current {
         flags = format!(" --encryption-key-file {}", shell_quote(file));
     }
-    for setting in safeguard_settings(Safeguards { encryption: false, ..restore.safeguards() }) {
+    let checks = safeguard_settings(Safeguards { encryption: false, ..restore.safeguards() });
+    let login =
+        if checks.is_empty() { "" } else { "\nGive that client an operator's credentials." };
+    for setting in checks {
         flags.push_str(&format!(" --{setting} FILE"));
         if setting == "client-tls-authority" {
             flags.push_str(" --client-tls-certificate FILE --client-tls-key FILE");
@@ -76,7 +79,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
          Then add each further node, with an empty directory; NEW is its IP:PORT@RAFTPORT:\n  \
          {program} serve --id {other} --dir DIR --create --join --cluster {cluster:x} \
          --peers {id}=ADDRESS,{other}=NEW{flags}\n  \
-         {program} client --connect IP:PORT RAFT ADD {other} NEW"
+         {program} client --connect IP:PORT RAFT ADD {other} NEW{login}"
     ));
     Ok(())
 }

@@ -218,10 +218,12 @@ fn with_next_step(error: hardlog_raft::Error, settings: &NodeSettings) -> Failur
         .into(),
         hardlog_raft::Error::DropsSafeguards { application } => {
             let names = safeguard_settings(Safeguards { encryption: false, application }).join(",");
+            let application = application | settings.drop_safeguards.application;
+            let all = safeguard_settings(Safeguards { encryption: false, application }).join(",");
             format!(
                 "cannot start on the log in {}: the node would expose the data, because it lacks \
                  settings that protected it ({names}). Set them again or, to run without them, \
-                 start once with --drop-safeguards {names}",
+                 start once with --drop-safeguards {all}",
                 printable(&settings.dir)
             )
             .into()

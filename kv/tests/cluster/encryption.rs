@@ -250,7 +250,11 @@ fn a_node_runs_without_the_clusters_password_only_if_it_is_told_to_drop_it() {
     runs(&mut nodes, &format!("--create {password}"));
     let drop = "--drop-safeguards admin-password-file";
     stops(&nodes, "", drop);
-    stops(&nodes, "--drop-safeguards password-file,encryption-key-file", drop);
+    stops(
+        &nodes,
+        "--drop-safeguards password-file",
+        "safeguards password-file,admin-password-file",
+    );
     stops(&nodes, &format!("{password} {drop}"), "both in use and dropped");
 
     let report = nodes.run("restore --from 3 --dir restored").unwrap();
