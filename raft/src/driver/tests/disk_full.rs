@@ -56,9 +56,7 @@ fn a_snapshot_is_due_once_small_entries_have_filled_enough_segments() {
 fn safeguards_are_recorded_durably_once_the_disk_accepts_writes() {
     let mut cluster = TestCluster::new(3, 1, 1 << 30);
     cluster.settle("first");
-    let full = cluster.machine(2).disk.kill_image();
-    full.set_capacity(Some(0));
-    cluster.restart(2, full.clone());
+    fill_disk(&mut cluster, 2);
     let own = Safeguards { encryption: false, application: 5 };
     let stored = |cluster: &TestCluster| {
         Safeguards::stored(|slot| cluster.machines[&2].driver.log().meta(slot))
@@ -66,7 +64,7 @@ fn safeguards_are_recorded_durably_once_the_disk_accepts_writes() {
     cluster.machine(2).driver.record_safeguards(own);
     cluster.rounds(20);
     assert_eq!(stored(&cluster), None);
-    full.set_capacity(None);
+    cluster.machine(2).disk.clear_faults();
     cluster.rounds(100);
     cluster.power_cut(2, hardlog::fs::sim::Model::Strict);
     assert_eq!(stored(&cluster), Some(own));

@@ -139,7 +139,8 @@ fn a_log_without_a_record_is_compared_with_its_peers_at_every_start() {
         restart(&mut cluster, 3, remedy).unwrap();
         assert_runs(&cluster, 3);
         assert_runs(&cluster, 3);
-        assert_eq!(restart(&mut cluster, 3, LACKS).is_ok(), remedy == DROPS);
+        let started = restart(&mut cluster, 3, LACKS);
+        if remedy == DROPS { assert_runs(&cluster, 3) } else { assert_refused(started) }
     }
 }
 
