@@ -79,6 +79,7 @@ const RAFT_LAYERS: &[&str] = &[
     "call",
     "error",
     "origin",
+    "safeguards",
     "apply_queue",
     "identity",
     "rollback",
