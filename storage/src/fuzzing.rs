@@ -101,6 +101,7 @@ pub fn batch(data: &[u8]) {
         let region = Region {
             bytes: bytes.clone().into(),
             base: offset,
+            recent_from: u64::MAX,
             salt,
             format,
             mode: Mode::Plain,

@@ -91,3 +91,18 @@ fn point_reads_of_a_large_batch_read_its_header_once() {
     Shape { count: 500, run_len: 2, ..SMALL_ENTRIES }.assert_linear(by_index);
     Shape { count: 500, is_encrypted: true, ..SMALL_ENTRIES }.assert_linear(by_index);
 }
+
+#[test]
+fn the_first_read_does_not_hold_its_batch_in_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options::new().background(false);
+    let mut log = Log::create(dir.path().join("log"), options).unwrap();
+    log.append_commands(1, std::iter::repeat_n(vec![7; 16_000], 500)).unwrap();
+    log.sync().unwrap();
+    for index in [1, 2] {
+        let before = bytes_read();
+        let peak = measure(|| drop(log.at(index).unwrap())).bytes_max;
+        assert!(peak < 1 << 20, "{peak} bytes");
+        assert_eq!(bytes_read() - before > 8_000_000, index == 1, "the digest is checked once");
+    }
+}

@@ -14,8 +14,8 @@ use twox_hash::XxHash3_64;
 
 use super::BATCH_HEADER_LEN;
 
-/// The header has room for this many bits of the hash.
-const BITS: u32 = 56;
+/// The header has room for 56 bits of the hash.
+const MASK: u64 = (1 << 56) - 1;
 
 /// Returns the digest of the batch that consists of `pieces`, for the segment with `salt`. It covers
 /// everything after the header.
@@ -23,21 +23,37 @@ const BITS: u32 = 56;
 /// # Panics
 /// If the first piece that is not empty is shorter than the header.
 pub(crate) fn of(salt: u64, pieces: &[&[u8]]) -> u64 {
-    let hash = match pieces {
-        [batch] => XxHash3_64::oneshot_with_seed(salt, &batch[BATCH_HEADER_LEN..]),
-        _ => hash_pieces(salt, pieces),
-    };
-    hash & ((1 << BITS) - 1)
+    match pieces {
+        [batch] => XxHash3_64::oneshot_with_seed(salt, &batch[BATCH_HEADER_LEN..]) & MASK,
+        _ => of_pieces(salt, pieces),
+    }
 }
 
 #[inline(never)]
-fn hash_pieces(salt: u64, pieces: &[&[u8]]) -> u64 {
-    let mut hasher = XxHash3_64::with_seed(salt);
-    let mut skipped_len = BATCH_HEADER_LEN;
-    for piece in pieces.iter().filter(|piece| !piece.is_empty()) {
-        hasher.write(&piece[std::mem::take(&mut skipped_len)..]);
+fn of_pieces(salt: u64, pieces: &[&[u8]]) -> u64 {
+    let mut digest = Digest::new(salt);
+    pieces.iter().filter(|piece| !piece.is_empty()).for_each(|piece| digest.add(piece));
+    digest.finish()
+}
+
+/// Computes [`of`] from one piece at a time.
+pub(crate) struct Digest {
+    hasher: XxHash3_64,
+    skipped_len: usize,
+}
+
+impl Digest {
+    pub(crate) fn new(salt: u64) -> Self {
+        Self { hasher: XxHash3_64::with_seed(salt), skipped_len: BATCH_HEADER_LEN }
     }
-    hasher.finish()
+
+    pub(crate) fn add(&mut self, piece: &[u8]) {
+        self.hasher.write(&piece[std::mem::take(&mut self.skipped_len)..]);
+    }
+
+    pub(crate) fn finish(&self) -> u64 {
+        self.hasher.finish() & MASK
+    }
 }
 
 #[cfg(test)]

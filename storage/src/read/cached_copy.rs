@@ -9,7 +9,7 @@ use super::{
     published::PublishedLog,
 };
 use crate::{
-    batch::stored::StoredEntry,
+    batch::{packed::LastBlock, stored::StoredEntry},
     entry::Index,
     error::{Error, Result, unless_lost},
     fs::Fs,
@@ -71,6 +71,6 @@ impl PublishedLog {
             *last = Some((segment.id(), self.region(segment, bytes.into(), offset)));
         }
         let bytes = last.as_ref().and_then(|(_, region)| payload.bytes_in(region, false));
-        bytes.map(|bytes| self.read_payload(segment, payload, Some(bytes))).transpose()
+        Ok(payload.verified(&mut LastBlock::default(), || bytes.ok_or(())).ok().flatten())
     }
 }

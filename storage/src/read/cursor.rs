@@ -16,7 +16,6 @@ use crate::{
     error::Result,
     group::index::{RowBounds, RowLocation},
     read::{
-        fetch::check_digest,
         header_cache::ParsedHeader,
         lookup::{PayloadRef, Region, RunLocation},
         published::PublishedLog,
@@ -158,13 +157,8 @@ impl RunCursor {
     /// Reads and verifies the entry `index`, which must be in the cursor's run.
     #[inline]
     pub(super) fn read(&mut self, log: &PublishedLog, index: Index) -> Result<StoredEntry> {
-        let payload = self.payload(index);
-        let bytes = payload.bytes_in(&self.payloads, self.copies);
-        // The segment may not remember a batch that has just passed, and would read it again.
-        if !self.is_batch_verified() {
-            check_digest(&self.segment, &payload)?;
-        }
-        log.read_from_verified_batch(&self.segment, &payload, bytes, &mut self.last_block)
+        let (payload, held) = (self.payload(index), Some((&self.payloads, self.copies)));
+        log.read_payload_after(&mut self.last_block, &self.segment, &payload, held)
     }
 
     /// Converts a file offset to one in `payloads`. The result is out of bounds if it is not there.
@@ -173,18 +167,15 @@ impl RunCursor {
         usize::try_from(offset.wrapping_sub(self.payloads.base)).unwrap_or(usize::MAX)
     }
 
-    /// Whether the batch needs no check of its digest, or passes that without a further read.
-    #[inline(always)]
-    fn is_batch_verified(&self) -> bool {
-        self.segment.verify_in_memory(self.run.batch, || self.payloads.tail(self.run.batch))
-    }
-
     /// Verifies the payloads of `index`, which must be in the cursor's run, and of a few following
     /// entries before `end`, unless they need a copy or decompression.
     // Not inlined, so that the loop has all registers available.
     #[inline(never)]
     pub(super) fn verify(&mut self, index: Index, end: Index) {
-        if self.copies || self.run.has_blocks || !self.is_batch_verified() {
+        if self.copies
+            || self.run.has_blocks
+            || !self.payloads.is_verified(&self.segment, self.run.batch)
+        {
             return;
         }
         self.start = self.tables.payload_start(&self.run, index);

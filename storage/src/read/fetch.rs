@@ -85,7 +85,7 @@ impl PublishedLog {
 
     /// Like [`Self::read`], but does not decode the entry, and does not record or retry a failure.
     pub(super) fn try_read(&self, version: &Version, index: Index) -> Result<StoredEntry> {
-        let mut bytes = None;
+        let mut held = None;
         let (segment, payload) = self.find_payload_by(version, index, |location| {
             // One read for small batches, two for large ones.
             let lens = ReadLens { first: location.probe_len(PROBE_LEN), later: PROBE_LEN };
@@ -93,10 +93,14 @@ impl PublishedLog {
             self.cache_locations(&region, &location, &run, index);
             let payload = region.payload(&run, index);
             let is_wasteful = region.bytes.len() > footprint(1, payload.len() as u64);
-            bytes = payload.bytes_in(&region, is_wasteful && location.segment.mapped().is_none());
+            held = Some((region, is_wasteful && location.segment.mapped().is_none()));
             Ok(payload)
         })?;
-        self.read_payload(segment, &payload, bytes)
+        self.read_payload(
+            segment,
+            &payload,
+            held.as_ref().map(|(region, copies)| (region, *copies)),
+        )
     }
 
     /// Returns the index row of `index`, which must be live in `version`.
@@ -224,13 +228,13 @@ impl PublishedLog {
         let (region, run) = search_row(location, lens, index, read)?;
         // The digest needs all of the batch, so one read can serve the payloads too.
         let batch_len = usize::try_from(run.end - run.batch).unwrap_or(usize::MAX);
-        if !segment.verify_in_memory(run.batch, || region.tail(run.batch))
+        if !region.is_verified(segment, run.batch)
             && (run.end > region.end() && batch_len <= STRIDE)
             && (lens.later > BATCH_HEADER_LEN && !segment.verified.has_damage())
         {
             let whole = read(run.batch, batch_len)?;
             if let Some(run) = whole.find_complete(run.batch, index, location.bounds()) {
-                segment.verify_in_memory(run.batch, || &whole.bytes);
+                whole.is_verified(segment, run.batch);
                 return Ok((whole, run));
             }
         }
@@ -255,8 +259,7 @@ impl PublishedLog {
         let Some(cache) = self.locations().filter(|_| is_final) else { return };
         let segment = location.segment;
         let put = |run: &RunLocation, wanted: Range<Index>| {
-            let is_verified = || segment.verify_in_memory(run.batch, || region.tail(run.batch));
-            if !run.is_only_run || run.has_blocks || !is_verified() {
+            if !run.is_only_run || run.has_blocks || !region.is_verified(segment, run.batch) {
                 return;
             }
             let next = wanted.end.min(run.next).min(location.next);
@@ -283,10 +286,18 @@ impl PublishedLog {
         }
     }
 
-    /// Wraps the `bytes` at offset `base` of a segment, for a search for this group's entries.
+    /// Wraps the `bytes` at offset `base` of a segment's file, for a search for this group's entries.
     pub(super) fn region(&self, segment: &Segment, bytes: Bytes, base: u64) -> Region {
         let SegmentHeader { salt, format, .. } = segment.header;
-        Region { bytes, base, salt, format, mode: self.mode, group: self.number }
+        Region {
+            bytes,
+            base,
+            recent_from: u64::MAX,
+            salt,
+            format,
+            mode: self.mode,
+            group: self.number,
+        }
     }
 
     /// Reads up to `len` bytes at offset `base` of a segment, or takes them from its memory map.
@@ -301,42 +312,58 @@ impl PublishedLog {
         let header = &segment.header;
         let max = header.read_len_max().min(segment.preallocated_len()).max(header.batch_max);
         let max = usize::try_from(max).unwrap_or(usize::MAX).max(STRIDE);
-        let left = usize::try_from(segment.readable_len(base)).unwrap_or(usize::MAX);
-        let bytes = read_up_to(&segment.contents(), base, len.min(max).min(left));
-        let bytes = bytes.map_err(|e| Error::io("read", &segment.path, e))?;
-        Ok(self.region(segment, bytes.into(), base))
+        let read = segment.read_up_to(base, len.min(max));
+        let (bytes, recent_from) = read.map_err(|e| Error::io("read", &segment.path, e))?;
+        Ok(Region { recent_from, ..self.region(segment, bytes.into(), base) })
     }
 
     /// Returns the entry if its payload matches the checksum and its batch the digest. The payload is
-    /// read from `segment`, unless the caller has its `bytes`.
+    /// read from `segment`, unless the caller has `held` a region with it, which it may want copied.
     #[inline]
     pub(super) fn read_payload(
         &self,
         segment: &Segment,
         payload: &PayloadRef,
-        bytes: Option<Bytes>,
+        held: Option<(&Region, bool)>,
     ) -> Result<StoredEntry> {
-        check_digest(segment, payload)?;
-        self.read_from_verified_batch(segment, payload, bytes, &mut LastBlock::default())
+        self.read_payload_after(&mut LastBlock::default(), segment, payload, held)
     }
 
-    /// Like [`Self::read_payload`], for a batch whose digest has passed. The payload is not read if
-    /// `last` is its block.
+    /// Like [`Self::read_payload`], but the payload is not read if `last` is its block.
     #[inline]
-    pub(super) fn read_from_verified_batch(
+    pub(super) fn read_payload_after(
         &self,
+        last: &mut LastBlock,
         segment: &Segment,
         payload: &PayloadRef,
-        bytes: Option<Bytes>,
-        last: &mut LastBlock,
+        held: Option<(&Region, bool)>,
     ) -> Result<StoredEntry> {
         let start = payload.range.start;
-        let read = || self.read_region(segment, start, payload.len()).map(|region| region.bytes);
-        payload.verified(last, || bytes.map_or_else(read, Ok))?.ok_or_else(|| {
+        let corrupt = || corrupt_entry(segment, start, payload.id.index, Reason::Payload);
+        let check = |region: &Region| {
+            let passes = payload.len() == 0
+                || region
+                    .verify(segment, payload.batch)
+                    .map_err(|e| Error::io("read", &segment.path, e))?;
+            if passes { Ok(()) } else { Err(corrupt()) }
+        };
+        let read = || {
+            if let Some((region, copies)) = held
+                && let Some(bytes) = payload.bytes_in(region, copies)
+            {
+                return check(region).map(|()| bytes);
+            }
+            if payload.len() > 0 && segment.verified.is_rejected(payload.batch) {
+                return Err(corrupt());
+            }
+            let region = self.read_region(segment, start, payload.len())?;
+            check(&region).map(|()| region.bytes)
+        };
+        payload.verified(last, read)?.ok_or_else(|| {
             if !segment.verified.has_damage() {
                 segment.verified.distrust_all();
             }
-            corrupt_entry(segment, start, payload.id.index, Reason::Payload)
+            corrupt()
         })
     }
 
@@ -349,7 +376,8 @@ impl PublishedLog {
     ) -> Result<PayloadRef> {
         let offset = u64::from(offset);
         let region = self.read_sections(segment, offset)?;
-        segment.verify_in_memory(offset, || &region.bytes);
+        // If the batch is short, this saves reading it again for its digest.
+        region.is_verified(segment, offset);
         let payload = region.find_refill(offset, index);
         payload.ok_or_else(|| corrupt_entry(segment, offset, index, Reason::BatchHead))
     }
@@ -402,16 +430,6 @@ pub(super) fn search_row(
             return Err(lost(at));
         };
     }
-}
-
-/// Fails unless `payload` is empty, or its batch passes the digest.
-#[inline]
-pub(super) fn check_digest(segment: &Segment, payload: &PayloadRef) -> Result<()> {
-    let io = |e| Error::io("read", &segment.path, e);
-    if payload.len() > 0 && !segment.verify_batch(payload.batch).map_err(io)? {
-        return Err(corrupt_entry(segment, payload.range.start, payload.id.index, Reason::Payload));
-    }
-    Ok(())
 }
 
 /// Returns the error for corruption at `offset` that makes the entry `index` unreadable.

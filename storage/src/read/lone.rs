@@ -17,7 +17,7 @@ use crate::{
     },
     entry::Entry,
     group::{Version, index::RowLocation},
-    read::published::PublishedLog,
+    read::{lookup::Region, published::PublishedLog},
 };
 
 impl RowLocation<'_> {
@@ -44,7 +44,7 @@ impl PublishedLog {
         };
         let (cache, key) = (&self.shared.neighbors, (segment.id(), location.row.offset));
         if lone.has_blocks()
-            && segment.verified.contains(offset)
+            && (!segment.verified.has_damage() || segment.verified.contains(offset))
             && let Some(found) = cache.get(key, lone)
         {
             return entry(found);
@@ -55,15 +55,14 @@ impl PublishedLog {
             lone.has_blocks() || header.recycled || !segment.verified.contains(offset);
         let read = |start: usize, len| self.read_region(segment, offset + start as u64, len).ok();
         let whole = match segment.whole_batch_len(0).filter(|_| needs_start) {
-            Some(len) => read(0, len)?.bytes,
-            None => Bytes::new(),
+            Some(len) => Some(read(0, len)?),
+            None => None,
         };
-        if !segment.verify_in_memory(offset, || &whole) && !segment.verify_batch(offset).ok()? {
-            return None;
-        }
+        let passes = |region: &Region| region.verify(segment, offset).unwrap_or(false);
+        let whole = whole.map_or(Some(Bytes::new()), |it| passes(&it).then_some(it.bytes))?;
         let get = |range: Range<usize>| match whole.get(range.clone()) {
             Some(bytes) => Some(Cow::Borrowed(bytes)),
-            None => Some(Cow::Owned(read(range.start, range.len())?.bytes.into())),
+            None => Some(Cow::Owned(read(range.start, range.len()).filter(passes)?.bytes.into())),
         };
         let keep = |block, after: &[u8]| cache.insert(key, (block, lone), after);
         entry(lone.read((header.salt, offset, header.recycled), get, keep)?)

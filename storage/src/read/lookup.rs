@@ -42,6 +42,8 @@ pub(crate) struct Region {
     pub(crate) bytes: Bytes,
     /// Offset of `bytes[0]` in the file.
     pub(crate) base: u64,
+    /// The offset from which the bytes came from the segment's ring, or `u64::MAX` if none did.
+    pub(crate) recent_from: u64,
     pub(crate) salt: u64,
     pub(crate) format: Format,
     pub(crate) mode: Mode,

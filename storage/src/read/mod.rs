@@ -7,7 +7,7 @@
 //! the payload from its envelope.
 //!
 //! INVARIANT: the payload checksum is verified on every read, whatever the source of the bytes.
-//! The digest of the batch has passed too (`segment::verified`).
+//! The digest of the batch has passed too (`verify`).
 //!
 //! INVARIANT: each call and each iterator reads a single published version, so it never mixes
 //! entries from before and after a truncation. The bytes of a version never change on disk, and its
@@ -32,6 +32,7 @@ mod recent;
 pub(crate) mod replay;
 pub(crate) mod runs;
 pub(crate) mod scanned;
+mod verify;
 
 use std::{ops::Range, sync::Arc};
 

@@ -9,6 +9,7 @@ use super::{
     LogReader, PROBE_LEN, check_in_range,
     cursor::RunCursor,
     fetch::{ReadLens, search_row},
+    lookup::Region,
     missing_entry,
     published::PublishedLog,
 };
@@ -38,9 +39,10 @@ impl LogReader {
             }
             let run = cursor.as_mut()?;
             let payload = run.payload(index);
-            // The bytes of the ring need no digest.
+            let is_verified = run.payloads.is_verified(&run.segment, payload.batch);
+            let held = || payload.bytes_in(&run.payloads, run.copies).filter(|_| is_verified);
             let recent = || run.segment.recent(payload.range.start, payload.len()).map(Into::into);
-            let read = || payload.bytes_in(&run.payloads, run.copies).or_else(recent).ok_or(());
+            let read = || held().or_else(recent).ok_or(());
             let stored = payload.verified(&mut run.last_block, read).ok()??;
             let entry = log.try_decode(stored, &mut decoder)?;
             let len = entry.payload.len() as u64;
@@ -73,7 +75,7 @@ impl PublishedLog {
         let lens = ReadLens { first: location.probe_len(PROBE_LEN), later: 0 };
         let read = |offset, len| {
             let bytes = segment.recent(offset, len).ok_or_else(|| missing_entry(self, index))?;
-            Ok(self.region(segment, bytes.into(), offset))
+            Ok(Region { recent_from: offset, ..self.region(segment, bytes.into(), offset) })
         };
         let (region, run) = search_row(&location, lens, index, read).ok()?;
         let copies = region.bytes.len() > run.footprint();

@@ -156,7 +156,6 @@ impl Segment {
     pub(crate) fn created(built: BuiltSegment, older_end: u64) -> Self {
         let BuiltSegment { header, file, path, preallocated_len, .. } = built;
         let segment = Self::new(header, file, path, older_end, preallocated_len);
-        segment.verified.trust_all();
         Self { created_by_process: true, ..segment }
     }
 
@@ -299,7 +298,6 @@ impl Segment {
     }
 
     /// Returns a second handle whose reads use the page cache, or `None` if those of this one do.
-    /// Its reads check no digests, so the caller must.
     ///
     /// # Errors
     /// `Io`.
@@ -311,7 +309,6 @@ impl Segment {
         let file = file.map_err(|e| Error::io("open", &self.path, e))?;
         let path = self.path.clone();
         let reopened = Self::new(self.header, file, path, self.older_end, self.preallocated_len());
-        reopened.verified.trust_all();
         Ok(Some(Arc::new(Self { sealed_end: self.sealed_end.clone(), ..reopened })))
     }
 

@@ -28,7 +28,7 @@ use std::{
 use bytes::Bytes;
 
 use super::Segment;
-use crate::fs::{File, forward::read_only};
+use crate::fs::{File, forward::read_only, read_full};
 
 /// The most bytes that are copied under the lock at a time.
 const STEP: usize = 256 << 10;
@@ -214,6 +214,20 @@ impl Segment {
 
     fn sealed_len_at(&self, offset: u64) -> Option<u64> {
         self.sealed().filter(|sealed| offset < sealed.len).map(|sealed| sealed.len - offset)
+    }
+
+    /// Reads up to `len` bytes of [`Self::contents`]. Also returns the offset from which they came
+    /// from the ring, or `u64::MAX` if none did.
+    #[inline]
+    pub(crate) fn read_up_to(&self, offset: u64, len: usize) -> io::Result<(Vec<u8>, u64)> {
+        let mut bytes = vec![0; len.min(narrow(self.readable_len(offset)))];
+        let mut older_len = 0;
+        let len = self.contents().read((&mut bytes, offset), |file, buf| {
+            older_len = buf.len();
+            read_full(file, buf, offset)
+        })?;
+        bytes.truncate(len);
+        Ok((bytes, if older_len < len { offset + older_len as u64 } else { u64::MAX }))
     }
 
     /// The segment as it was written, whether or not its file has all of it.

@@ -1,12 +1,14 @@
 //! Keeps reads from using a batch whose digest fails, and remembers which batches have passed.
 //!
 //! A read checks the CRC of its payload, which [does not show](crate::batch::digest) a lost sector.
-//! The first read of a batch therefore checks its digest too. That is not necessary in the segment that
-//! this process is writing, or in one that the open or the scrubber has found intact, until there is a
-//! sign of damage in it.
+//! The first read of a batch from the file therefore checks its digest too (`read::verify`), unless
+//! the open or the scrubber has found the whole segment intact.
+//!
+//! INVARIANT: a batch is remembered only if all of its bytes came from the file. The ring says nothing
+//! about what the disk has stored.
 //!
 //! INVARIANT: memory use is two bytes per page of a segment that is read before it is verified, and
-//! one range per damaged batch.
+//! one range per damaged batch. A check holds a long batch in memory only if that is damaged.
 
 use std::{
     collections::BTreeMap,
@@ -19,9 +21,9 @@ use std::{
 };
 
 use crate::{
-    batch::{BatchHeader, PAGE},
-    fs::{SECTOR, lock_unpoisoned as lock, sectors::FailedRead},
-    segment::{Segment, whole_batch::WholeBatch},
+    batch::{BatchHeader, PAGE, digest::Digest},
+    fs::{SECTOR, disk::is_unreadable, lock_unpoisoned as lock, read_full, sectors::FailedRead},
+    segment::{Segment, read_up_to, scan::CHUNK, whole_batch::WholeBatch},
 };
 
 /// The values of [`VerifiedBatches::state`].
@@ -45,6 +47,8 @@ pub(crate) struct VerifiedBatches {
     rejected: Mutex<BTreeMap<u64, u64>>,
     /// The last unreadable sector that a check has met, or 0.
     bad_sector: AtomicU64,
+    /// Held while a long batch is checked, so that its other readers can use the result.
+    long_check: Mutex<()>,
 }
 
 impl VerifiedBatches {
@@ -59,11 +63,12 @@ impl VerifiedBatches {
         let _ = self.state.compare_exchange(UNKNOWN, INTACT, Relaxed, Relaxed);
     }
 
-    /// Undoes [`Self::trust_all`].
-    pub(super) fn check_again(&self) {
+    /// Has each batch checked again. It may have passed in the page cache, while the disk has lost it.
+    pub(crate) fn check_again(&self) {
         if self.relies_on_digests {
             // The exchange fails if the segment is damaged, which it must stay.
             let _ = self.state.compare_exchange(INTACT, UNKNOWN, Relaxed, Relaxed);
+            self.pages.get().into_iter().flatten().for_each(|page| page.store(0, Relaxed));
         }
     }
 
@@ -72,7 +77,7 @@ impl VerifiedBatches {
     pub(crate) fn distrust_all(&self) {
         if self.relies_on_digests {
             self.state.store(DAMAGED, Relaxed);
-            self.pages.get().into_iter().flatten().for_each(|page| page.store(0, Relaxed));
+            self.check_again();
         }
     }
 
@@ -89,9 +94,9 @@ impl VerifiedBatches {
     }
 
     /// Returns whether the batch at `offset` must not be read.
-    #[cold]
     pub(crate) fn is_rejected(&self, offset: u64) -> bool {
-        lock(&self.rejected).range(..=offset).rev().any(|(_, &end)| offset < end)
+        self.has_damage()
+            && lock(&self.rejected).range(..=offset).rev().any(|(_, &end)| offset < end)
     }
 
     /// Returns whether the CRCs of the batch at `offset` are known to suffice.
@@ -134,25 +139,17 @@ impl VerifiedBatches {
 }
 
 impl Segment {
-    /// Returns whether the CRCs of the batch at `offset` are known to suffice. If `bytes` start with
-    /// all of it, they may show that. Does no I/O.
-    #[inline(always)]
-    pub(crate) fn verify_in_memory<'a>(
-        &self,
-        offset: u64,
-        bytes: impl FnOnce() -> &'a [u8],
-    ) -> bool {
-        self.verified.contains(offset) || self.check_bytes(offset, bytes())
-    }
-
+    /// Returns whether `bytes` start with all of the batch at `offset`, and match its digest. Those
+    /// from the offset `recent_from` on came from the ring. Does no I/O.
     #[inline(never)]
-    fn check_bytes(&self, offset: u64, bytes: &[u8]) -> bool {
+    pub(crate) fn check_bytes(&self, offset: u64, bytes: &[u8], recent_from: u64) -> bool {
         let Some(header) = BatchHeader::peek(bytes, self.header.salt, offset) else { return false };
         let Some(batch) = bytes.get(..header.len()) else { return false };
-        let is_rejected = self.verified.has_damage() && self.verified.is_rejected(offset);
-        let passes = !is_rejected && self.read_context(0).matches_digest(&header, batch);
-        if passes {
-            self.record_verified(offset..offset + batch.len() as u64);
+        let passes = !self.verified.is_rejected(offset)
+            && self.read_context(0).matches_digest(&header, batch);
+        let end = offset + batch.len() as u64;
+        if passes && end <= recent_from {
+            self.record_verified(offset..end);
         }
         passes
     }
@@ -168,42 +165,81 @@ impl Segment {
         }
     }
 
-    /// Returns whether the CRCs of the batch at `offset` suffice, and reads it if that is not known.
+    /// Reads the batch at `offset`, even if it has passed before, and returns whether its CRCs suffice.
     ///
     /// # Errors
     /// Any part of the batch is unreadable.
-    #[inline(always)]
-    pub(crate) fn verify_batch(&self, offset: u64) -> io::Result<bool> {
-        if self.verified.contains(offset) { Ok(true) } else { self.check_file(offset) }
-    }
-
-    /// Like [`Self::verify_batch`], even if the batch has passed before.
     #[inline(never)]
     pub(crate) fn check_file(&self, offset: u64) -> io::Result<bool> {
-        if self.verified.has_damage() && self.verified.is_rejected(offset) {
+        let (verified, contents) = (&self.verified, self.contents());
+        if verified.is_rejected(offset) {
             return Ok(false);
         }
+        let had_passed = verified.contains(offset);
         let context = self.batch_context(offset);
+        let Some(header) = WholeBatch::header_at(&contents, context, offset)? else {
+            return Ok(false);
+        };
+        let range = offset..offset + header.len() as u64;
+        let is_long = header.len() > CHUNK;
+        let _turn = is_long.then(|| lock(&verified.long_check));
+        if verified.is_rejected(offset) || !had_passed && verified.contains(offset) {
+            return Ok(verified.contains(offset));
+        }
         // Otherwise each entry of a batch with a bad sector would read all of the batch.
-        let probe = Some(self.verified.bad_sector.load(Relaxed));
-        let batch = WholeBatch::read_probing(&self.contents(), context, offset, probe)?;
-        let Some(WholeBatch { header, bytes, bad_sector, .. }) = batch else { return Ok(false) };
+        let bad_sector = verified.bad_sector.load(Relaxed);
+        if range.contains(&bad_sector) {
+            read_full(&contents, &mut [0; 1], bad_sector)?;
+        }
+        // A batch that starts before the ring is durable, even if the ring still has its end.
+        let ends_in_ring = self.is_recent(range.end - 1);
+        if (is_long || ends_in_ring) && !self.is_recent(offset) {
+            match self.matches_in_steps(&header, offset) {
+                Ok(true) => {
+                    self.record_verified(range);
+                    return Ok(true);
+                }
+                Err(e) if !is_unreadable(&e) => return Err(e),
+                // The whole batch shows how much of it is lost.
+                _ => {}
+            }
+        }
+        let WholeBatch { bytes, bad_sector, .. } =
+            WholeBatch::with_header(&contents, context, offset, header)?;
         if let Some(FailedRead { range: Range { start: at, .. }, source }) = bad_sector {
             debug_assert!(at == offset || at.is_multiple_of(SECTOR), "a sector starts at {at}");
-            self.verified.bad_sector.store(at, Relaxed);
+            verified.bad_sector.store(at, Relaxed);
             return Err(source);
         }
         if !header.is_crc_valid(&bytes, context.salt, offset) {
             return Ok(false);
         }
-        let range = offset..offset + header.len() as u64;
         let passes = context.trusts_crcs(&header, &bytes);
-        if passes {
-            self.record_verified(range)
-        } else {
-            self.verified.reject(range)
+        if !passes {
+            verified.reject(range);
+        } else if !ends_in_ring {
+            self.record_verified(range);
         }
         Ok(passes)
+    }
+
+    /// Returns whether the file's copy of the batch at `offset` matches its header CRC and its digest.
+    fn matches_in_steps(&self, header: &BatchHeader, offset: u64) -> io::Result<bool> {
+        let (salt, len) = (self.header.salt, header.len());
+        let mut step = read_up_to(&*self.file, offset, CHUNK.max(header.metadata_len()).min(len))?;
+        if !header.is_crc_valid(&step, salt, offset) {
+            return Ok(false);
+        }
+        let mut digest = Digest::new(salt);
+        let mut done = 0;
+        while !step.is_empty() {
+            digest.add(&step);
+            done += step.len();
+            step.truncate(len - done);
+            let read = read_full(&*self.file, &mut step, offset + done as u64)?;
+            step.truncate(read);
+        }
+        Ok(done == len && (!self.header.has_digests || digest.finish() == header.digest))
     }
 }
 

@@ -55,34 +55,38 @@ impl WholeBatch {
         context: ReadContext,
         offset: u64,
     ) -> io::Result<Option<Self>> {
-        Self::read_probing(file, context, offset, None)
+        let header = Self::header_at(file, context, offset)?;
+        header.map(|header| Self::with_header(file, context, offset, header)).transpose()
     }
 
-    /// Like [`Self::read`], but if the batch covers the offset `probe`, first reads the byte there
-    /// and returns any error.
-    pub(super) fn read_probing(
+    /// The first step of [`Self::read`].
+    pub(super) fn header_at(
         file: &dyn File,
         context: ReadContext,
         offset: u64,
-        probe: Option<u64>,
-    ) -> io::Result<Option<Self>> {
+    ) -> io::Result<Option<BatchHeader>> {
         // Two bytes of the sections tell the length limit.
         let mut bytes = [0; BATCH_HEADER_LEN + 2];
         read_full(file, &mut bytes, offset)?;
         let max = context.len_max(&bytes[BATCH_HEADER_LEN..]);
         let max = max.min(context.end.saturating_sub(offset));
-        let header = BatchHeader::peek(&bytes, context.salt, offset);
-        let Some(header) = header.filter(|it| it.len() as u64 <= max) else { return Ok(None) };
-        if let Some(at) = probe.filter(|at| (offset..offset + header.len() as u64).contains(at)) {
-            read_full(file, &mut [0; 1], at)?;
-        }
+        Ok(BatchHeader::peek(&bytes, context.salt, offset).filter(|it| it.len() as u64 <= max))
+    }
+
+    /// The second step of [`Self::read`].
+    pub(super) fn with_header(
+        file: &dyn File,
+        context: ReadContext,
+        offset: u64,
+        header: BatchHeader,
+    ) -> io::Result<Self> {
         let mut bytes = vec![0; header.len()];
         let bad_sector = match read_full(file, &mut bytes, offset) {
             Ok(_) => None,
             Err(e) if is_unreadable(&e) => read_readable(file, &mut bytes, offset)?,
             Err(e) => return Err(e),
         };
-        Ok(Some(Self { context, offset, header, bytes, bad_sector }))
+        Ok(Self { context, offset, header, bytes, bad_sector })
     }
 
     /// Returns whether the digest confirms the bodies, although the header may have a wrong byte.

@@ -35,6 +35,8 @@ pub(super) struct SealedEntries {
 impl SealedEntries {
     /// Reads them without the writer lock. Returns `None` if the log cannot be moved.
     pub(super) fn read(core: &Core) -> Option<Self> {
+        // The copies get a new digest, so an earlier check must not vouch for what is read now.
+        core.writer().stream.chain().iter().for_each(|segment| segment.verified.check_again());
         let version = core.group0.version();
         let indexes = version.state.first..sealed_end(&version);
         let stored = read_all(core, &version, indexes.clone())?;

@@ -126,7 +126,9 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(segment: SegmentId) -> Self {
+    fn new(core: &Core, segment: SegmentId) -> Self {
+        // The copies get new digests, so an earlier check must not vouch for what is read now.
+        file_of(core, segment).inspect(|segment| segment.verified.check_again());
         Self { segment, ..Self::default() }
     }
 
@@ -219,7 +221,7 @@ impl Rewriter {
         expected: u64,
     ) -> Result<u64> {
         let progress = self.progress.take().filter(|progress| progress.segment == from);
-        let new = || Progress { expected, ..Progress::new(from) };
+        let new = || Progress { expected, ..Progress::new(rotation.core(), from) };
         self.advance(rotation, progress.unwrap_or_else(new))
     }
 
@@ -287,7 +289,8 @@ impl Rewriter {
             attempts.quarantined.extend(segments);
         }
         let quarantined = Some(attempts.quarantined.clone());
-        let rewritten = self.advance(rotation, Progress { quarantined, ..Progress::new(from) })?;
+        let rewritten =
+            self.advance(rotation, Progress { quarantined, ..Progress::new(core, from) })?;
         if rewritten > 0 {
             tracing::error!(
                 segment = from,

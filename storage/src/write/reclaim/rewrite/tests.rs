@@ -220,7 +220,7 @@ fn a_batch_that_cannot_finish_a_group_visits_no_later_one() {
     for origin in ["appended", "rewritten"] {
         let old = a.incarnation();
         a.rotate_now().unwrap();
-        assert_eq!(Progress::new(old).read(wal, 4096).len(), 1, "{origin} entries");
+        assert_eq!(Progress::new(wal, old).read(wal, 4096).len(), 1, "{origin} entries");
         assert!((0..10).any(|_| wal.reclaimer().rewrite_readable(old).unwrap() == 0));
         assert_eq!(a.entries(1..4, u64::MAX).map(Result::unwrap).count(), 3);
     }
@@ -286,7 +286,7 @@ fn a_group_that_is_removed_while_its_entries_are_rewritten_stays_removed() {
     let old = b.incarnation();
     b.rotate_now().unwrap();
     let wal = groups.engine.wal();
-    let items = Progress::new(old).read(wal, 4096);
+    let items = Progress::new(wal, old).read(wal, 4096);
     drop(a);
     groups.remove(1).unwrap();
     RewriteBatch::new(wal, items).unwrap().write(&wal.rotation, old).unwrap();
@@ -348,7 +348,7 @@ fn a_large_batch_has_a_limited_number_of_groups() {
     for log in &mut logs {
         append(log, 1, 10);
     }
-    let mut progress = Progress::new(logs[0].incarnation());
+    let mut progress = Progress::new(groups.engine.wal(), logs[0].incarnation());
     logs[0].rotate_now().unwrap();
     assert_eq!(progress.read(groups.engine.wal(), 1 << 20).len(), BATCH_GROUPS_MAX);
 }
@@ -362,7 +362,7 @@ fn a_rewrite_keeps_what_any_concurrent_trim_and_truncation_leave() {
             let old = log.incarnation();
             log.rotate_now().unwrap();
             let wal = groups.engine.wal();
-            let items = Progress::new(old).read(wal, 4096);
+            let items = Progress::new(wal, old).read(wal, 4096);
             log.trim_prefix(first).unwrap();
             log.trim_tail(end).unwrap();
             log.append_commands(2, ["x", "y"]).unwrap();
