@@ -1,7 +1,11 @@
 //! Appends a batch or a marker to the active segment, and decides when writes wake the worker.
 
 use super::{Core, Writer, tail::TailBatch};
-use crate::{error::Result, metrics, stream::NewBatch};
+use crate::{
+    error::Result,
+    metrics,
+    stream::{NewBatch, Occasion},
+};
 
 /// While there is space to zero-fill, the worker is woken this many times per segment, but after no
 /// fewer and no more written bytes than the limits below.
@@ -15,7 +19,7 @@ impl Core {
     /// Writes a marker with the durable sequence number, without a sync. False if it does not fit.
     pub(crate) fn write_marker(&self) -> Result<bool> {
         // The segment may have to be extended for it.
-        self.slow_writer().write_marker(false)
+        self.slow_writer().write_marker(Occasion::Running)
     }
 }
 
@@ -40,11 +44,16 @@ impl Writer {
         Ok(appended)
     }
 
-    /// With `is_last`, no batch will follow the marker.
-    pub(crate) fn write_marker(&mut self, is_last: bool) -> Result<bool> {
+    /// Whether the active segment takes writes, and has durable batches that no marker records.
+    pub(crate) fn needs_idle_marker(&self) -> bool {
+        let offsets = self.stream.offsets();
+        !self.stream.health.is_halted() && offsets.durable() > offsets.marker_seq()
+    }
+
+    pub(crate) fn write_marker(&mut self, occasion: Occasion) -> Result<bool> {
         let seq = self.stream.offsets().seq();
         let marker = self.groups.encode_marker(self.format(), seq, self.retention.oldest(), &[]);
-        let is_written = self.stream.marker(marker, is_last)?;
+        let is_written = self.stream.marker(marker, occasion)?;
         if is_written {
             self.groups.record_marker(seq);
         }

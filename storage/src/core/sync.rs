@@ -11,7 +11,7 @@ use crate::{
     fs::SyncPoint,
     metrics,
     segment::Segment,
-    stream::{Unwritable, offsets::SyncCoverage, stall::IoSlot},
+    stream::{Occasion, Unwritable, offsets::SyncCoverage, stall::IoSlot},
 };
 
 /// The result of a sync. After all but the first, the log needs a new segment.
@@ -41,7 +41,7 @@ impl Core {
             if writer.groups.has_unmarked_creations() {
                 // DURABILITY: this sync covers the marker. If that cannot be written, the creations
                 // are durable like entries, in one copy, until the next marker or State.
-                let _ = writer.write_marker(false);
+                let _ = writer.write_marker(Occasion::Running);
             }
             writer.stream.begin_sync()
         };

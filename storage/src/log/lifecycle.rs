@@ -33,7 +33,7 @@ impl Log {
     }
 
     /// Syncs, then writes and syncs a marker that proves the last batch durable, and closes the
-    /// handle. Dropping a log does not sync.
+    /// handle. Dropping a log does not sync: it only writes a marker for what is already durable.
     ///
     /// # Errors
     /// `Io`, `Full`, `Poisoned`.

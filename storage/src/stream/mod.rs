@@ -104,6 +104,16 @@ pub(crate) struct NewBatch<'a> {
     pub(crate) is_wide: bool,
 }
 
+/// When a marker is written without a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    Running,
+    /// No batch will follow the marker.
+    Close,
+    /// The marker must fit without a sync of the file's length.
+    Drop,
+}
+
 impl Stream {
     /// Creates a stream positioned at `offsets` in the last segment of the non-empty `chain`.
     pub(crate) fn new(options: &Options, chain: Vec<Arc<Segment>>, offsets: WriteOffsets) -> Self {
@@ -290,11 +300,11 @@ impl Stream {
     }
 
     /// Writes an encoded marker, stamped with the current durable sequence number, without syncing.
-    /// Returns false if it does not fit. With `is_last`, no batch will follow it.
+    /// Returns false if it does not fit.
     ///
     /// # Errors
     /// `Io`: the segment is now unwritable.
-    pub(crate) fn marker(&mut self, mut marker: Vec<u8>, is_last: bool) -> Result<bool> {
+    pub(crate) fn marker(&mut self, mut marker: Vec<u8>, occasion: Occasion) -> Result<bool> {
         if self.health.is_halted() {
             return Ok(false);
         }
@@ -303,6 +313,9 @@ impl Stream {
         self.stamp_marker(&mut marker, offset, seq);
         let end = offset + marker.len() as u64;
         let need = self.written_to(end) + SPARE_LEN;
+        if occasion == Occasion::Drop && need > self.active().synced_len() {
+            return Ok(false);
+        }
         let size = self.segment_len();
         // Without a background worker, the space may not be preallocated yet.
         if self.active().preallocated_len() < need
@@ -317,7 +330,7 @@ impl Stream {
         self.sync_len_for(need)?;
         // The padding must show that the marker's page was written: it gets a tag, and loses the
         // last end mark. Without later batches, that is not worth touching another page.
-        let has_tag = !is_last && tag_offset(self.offsets.end()).is_some();
+        let has_tag = occasion != Occasion::Close && tag_offset(self.offsets.end()).is_some();
         let writes_padding = has_tag || self.active().header.recycled;
         let start = if writes_padding { self.offsets.end() } else { offset };
         let mut bytes = vec![0; usize::try_from(offset - start).expect("within a segment")];

@@ -58,7 +58,7 @@ use crate::{
     maintenance::{delete::Deleter, index_files::IndexWriter, leftovers::Leftovers, scrub::Scrubs},
     options::Options,
     stream::{
-        Stream,
+        Occasion, Stream,
         health::CLOSED,
         offsets::{DurablePoint, WriteOffsets},
     },
@@ -175,7 +175,8 @@ impl Wal {
         closed
     }
 
-    /// Stops all writes and syncs, and completes the remaining waiters and callbacks.
+    /// Stops all writes and syncs, and completes the remaining waiters and callbacks. Every way to
+    /// end a log passes here, so this also records which batches are durable.
     pub(crate) fn shut_down(&self) {
         self.worker_wake.stop();
         self.request_thread.wake.stop();
@@ -185,6 +186,10 @@ impl Wal {
         // after the directory lock is released.
         let sync_guard = self.sync_lock();
         let mut writer = self.writer();
+        if writer.needs_idle_marker() {
+            // DURABILITY: no sync. The marker only adds evidence, as that of an idle log does.
+            self.report("write an idle marker", writer.write_marker(Occasion::Drop).map(drop));
+        }
         if let Err(e) = writer.stream.flush() {
             tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
         }

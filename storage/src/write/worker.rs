@@ -97,8 +97,8 @@ impl Worker {
             wal.rotation.sync_ahead();
         }
         let until_idle = wal.options.idle_marker.saturating_sub(now - self.written_at);
-        if until_idle.is_zero() {
-            wal.report("write an idle marker", write_idle_marker(wal));
+        if until_idle.is_zero() && wal.writer().needs_idle_marker() {
+            wal.report("write an idle marker", wal.write_marker().map(drop));
         }
         wal.indexes.finish_rotations();
         wal.preallocation.run(wal, until_idle.is_zero().then_some(self.writes));
@@ -175,16 +175,4 @@ impl Worker {
         wal.rotation.mark_damaged();
         presence
     }
-}
-
-/// Writes a marker if the log has durable batches that no marker records.
-fn write_idle_marker(wal: &Wal) -> Result<()> {
-    let writer = wal.writer();
-    let offsets = writer.stream.offsets();
-    // A halted segment cannot be written.
-    if writer.stream.health.is_halted() || offsets.durable() <= offsets.marker_seq() {
-        return Ok(());
-    }
-    drop(writer);
-    wal.write_marker().map(drop)
 }

@@ -249,7 +249,7 @@ fn a_corrupt_page_after_a_marker_is_no_clean_end() {
     let fs = SimFs::new(1);
     let mut log = log_in_recycled_file(&fs);
     let page = marker_offset(log.wal().writer().stream.offsets().end());
-    assert!(log.wal().writer().write_marker(false).unwrap());
+    assert!(log.wal().writer().write_marker(crate::stream::Occasion::Running).unwrap());
     let index = log.next_log_index();
     log.append_commands(1, ["in the marker's page"]).unwrap();
     log.sync().unwrap();
@@ -273,7 +273,7 @@ fn an_open_copies_the_batches_in_the_block_whose_writeback_a_marker_has_caused()
     assert!(header(&fs, active_id(&log)).recycled);
     let entries = |log: &Log| log.entries(log.first_log_index()..u64::MAX, u64::MAX).collect();
     let expected: Result<Vec<_>, _> = entries(&log);
-    assert!(log.wal().writer().write_marker(false).unwrap());
+    assert!(log.wal().writer().write_marker(crate::stream::Occasion::Running).unwrap());
     fs.fail_writeback(Dir::Root, &segment_name(active_id(&log)));
     let disk = fs.kill_image();
     Log::open_on(Arc::new(disk.clone()), options()).unwrap().0.close().unwrap();

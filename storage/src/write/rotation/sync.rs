@@ -6,7 +6,7 @@ use crate::{
     error::Result,
     fs::SyncPoint,
     group::SpaceClass,
-    stream::health::CLOSED,
+    stream::{Occasion, health::CLOSED},
 };
 
 impl Rotation {
@@ -47,7 +47,7 @@ impl Rotation {
         self.mark_damaged();
         self.sync()?;
         self.check_presence()?;
-        self.rotator().write_proof(is_last)?;
+        self.rotator().write_proof(if is_last { Occasion::Close } else { Occasion::Running })?;
         // DURABILITY: the marker, so that damage to the last batch is not taken for a torn write.
         self.sync()
     }
@@ -56,7 +56,7 @@ impl Rotation {
 impl Rotator<'_> {
     /// Records the durable sequence number in a marker, which the caller syncs, unless a synced one
     /// covers all batches. A successor serves as the proof if the active segment takes no marker.
-    fn write_proof(&mut self, is_last: bool) -> Result<()> {
+    fn write_proof(&mut self, occasion: Occasion) -> Result<()> {
         if self.writer.stream.health.is_halted() {
             // The segment may end in a torn write, even if all of its batches are proven.
             return self.replace_failed_segment();
@@ -64,7 +64,7 @@ impl Rotator<'_> {
         let offsets = self.writer.stream.offsets();
         let is_proven = offsets.synced_marker_seq() >= offsets.seq();
         // On a full disk, the missing proof is not worth a standby file.
-        if is_proven || self.writer.write_marker(is_last)? || !self.writer.allows_upkeep() {
+        if is_proven || self.writer.write_marker(occasion)? || !self.writer.allows_upkeep() {
             return Ok(());
         }
         self.rotate(SpaceClass::Vote)
@@ -74,7 +74,7 @@ impl Rotator<'_> {
     pub(in crate::write) fn close(mut self) -> Result<()> {
         // DURABILITY: the last batches, before the marker that records them as durable.
         self.sync(SyncPoint::Batches)?;
-        self.write_proof(true)?;
+        self.write_proof(Occasion::Close)?;
         // DURABILITY: the marker, so that the next open finds no unsynced write.
         self.sync(SyncPoint::Batches)?;
         self.writer.stream.health.poison(CLOSED.to_owned());

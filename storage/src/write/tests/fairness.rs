@@ -59,7 +59,8 @@ fn a_write_that_fits_in_no_segment_does_not_need_an_untouched_one() {
 
 #[test]
 fn a_waiting_write_gets_room_although_others_use_it_up_after_each_step() {
-    let fill_window: fn(&mut Writer) = |writer| assert!(writer.write_marker(false).unwrap());
+    let fill_window: fn(&mut Writer) =
+        |writer| assert!(writer.write_marker(crate::stream::Occasion::Running).unwrap());
     let end_segment: fn(&mut Writer) =
         |writer| writer.stream.health.mark_unwritable("test".to_owned());
     for interfere in [fill_window, end_segment] {
