@@ -1,6 +1,6 @@
 //! Fails the start of each thread that a Raft node needs between its repair and its return to the
 //! cluster, and of those after its rejection. `Node::start` has returned by then, so only the node
-//! itself can retry.
+//! itself can retry. Also fails the start of the log's sync thread.
 
 #![expect(unsafe_code, reason = "the definition of a C function")]
 
@@ -33,6 +33,9 @@ static AFTER_REJECTION: Mutex<Option<(Handle, usize)>> = Mutex::new(None);
 /// Held by each test, because they share the state above.
 static ONE_TEST: Mutex<()> = Mutex::new(());
 
+/// A thread with this name can start no other.
+const WITHOUT_THREADS: &str = "without threads";
+
 type Pointer = *mut c_void;
 
 #[unsafe(no_mangle)]
@@ -43,6 +46,9 @@ unsafe extern "C" fn pthread_create(
     argument: Pointer,
 ) -> c_int {
     type Function = unsafe extern "C" fn(Pointer, Pointer, Pointer, Pointer) -> c_int;
+    if thread::current().name() == Some(WITHOUT_THREADS) {
+        return libc::EAGAIN;
+    }
     if thread::current().name() == Some("raft") {
         if let Some((node, left @ 1..)) = &mut *AFTER_REJECTION.lock().unwrap()
             && node.status().disowned_by.is_some()
@@ -183,4 +189,29 @@ fn a_rejected_node_retries_after_a_thread_fails_to_start() {
         thread::sleep(Duration::from_millis(10));
     }
     assert_eq!(node.handle().status().error, None);
+}
+
+#[test]
+fn a_callback_runs_on_another_thread_although_none_can_be_started() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = Log::create(dir.path().join("log"), Options::new()).unwrap();
+    let notify_twice = move || {
+        let (ticket, syncer) = (log.append_commands(1, ["command"]).unwrap(), log.syncer());
+        let notify = || {
+            let (sender, outcome) = channel();
+            syncer.notify(ticket, move |result| drop(sender.send((result, thread::current()))));
+            let (result, thread) = outcome.recv_timeout(Duration::from_mins(1)).unwrap();
+            result.unwrap();
+            assert_ne!(thread.id(), thread::current().id());
+        };
+        notify();
+        drop(log);
+        notify();
+    };
+    thread::Builder::new()
+        .name(WITHOUT_THREADS.into())
+        .spawn(notify_twice)
+        .unwrap()
+        .join()
+        .unwrap();
 }

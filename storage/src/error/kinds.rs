@@ -271,12 +271,9 @@ impl Error {
         matches!(self, Self::Io { source, .. } if crate::fs::disk::is_unreadable(source))
     }
 
-    /// Returns whether a file is missing, is not a regular file, is corrupt or has unreadable
-    /// sectors. Other errors, such as a lack of descriptors or permission, say nothing about it.
+    /// Returns whether a file is corrupt, or an I/O error [shows a loss](crate::fs::shows_loss).
     pub(crate) fn shows_loss(&self) -> bool {
         let Self::Io { source, .. } = self else { return matches!(self, Self::Corrupt(_)) };
-        let is_irregular =
-            source.kind() == io::ErrorKind::InvalidInput && source.raw_os_error().is_none();
-        self.is_not_found() || is_irregular || self.is_unreadable()
+        crate::fs::shows_loss(source)
     }
 }

@@ -17,7 +17,7 @@ pub mod disk;
 mod file;
 pub(crate) mod forward;
 pub(crate) mod holder;
-pub(crate) mod map;
+mod map;
 pub(crate) mod overlay;
 pub(crate) mod paced;
 mod process;
@@ -57,7 +57,7 @@ pub(crate) use self::{
     holder::format_lock_holder,
     process::Process,
     sectors::read_full,
-    shortage::{is_full, is_known_to_lack, is_shortage, lacks_descriptors_or_memory},
+    shortage::{is_full, is_known_to_lack, is_shortage, lacks_descriptors_or_memory, shows_loss},
     staging::StagingRole,
     sync_point::SyncPoint,
     uncached::Uncached,

@@ -1,11 +1,18 @@
-//! Recognizes a *shortage*: a lack of disk space, descriptors or memory.
+//! Tells a *shortage*, which is a lack of disk space, descriptors or memory, from a loss of data.
 //!
 //! A shortage says nothing about the stored data, and the call may succeed later. Every decision to
-//! retry an error is based on this module.
+//! retry an error, or to take it for damage, is based on this module.
 
 use std::io::{self, ErrorKind};
 
-use super::disk::{is_out_of_descriptors, is_out_of_memory};
+use super::disk::{is_out_of_descriptors, is_out_of_memory, is_unreadable};
+
+/// Returns whether a file is missing, was replaced, is not a regular file or has unreadable sectors.
+/// No other error may count as damage: a shortage or a denied permission says nothing about the data.
+pub(crate) fn shows_loss(error: &io::Error) -> bool {
+    let is_irregular = error.kind() == ErrorKind::InvalidInput && error.raw_os_error().is_none();
+    error.kind() == ErrorKind::NotFound || is_irregular || is_unreadable(error)
+}
 
 /// Returns whether an error means that there is no space: `ENOSPC`, `EDQUOT` or `EFBIG`.
 pub(crate) fn is_full(error: &io::Error) -> bool {

@@ -2,6 +2,9 @@
 //!
 //! The monitor has its own thread because the other threads block on a stalled disk. It does no I/O
 //! and takes no lock of a log, so one thread serves all logs of the process.
+//!
+//! It also stands in for a sync thread that cannot be started. No other thread can: the caller may
+//! hold a lock that its callback takes, and closing a log waits for the worker.
 
 use std::{
     io,
@@ -22,48 +25,69 @@ use crate::{
 /// The age at which the first warning is logged. Warnings repeat whenever the age has doubled.
 const STALL: Duration = Duration::from_secs(1);
 
-/// The directory and the pending I/O of a log, once it is open.
-type Watched = OnceLock<(PathBuf, Arc<PendingIo>)>;
+static CURRENT: Mutex<Option<Arc<Monitor>>> = Mutex::new(None);
 
-/// The monitor watches a log for as long as this exists.
+/// A log with its directory and its pending I/O, once it is open.
+type Watched = OnceLock<(Weak<Wal>, PathBuf, Arc<PendingIo>)>;
+
+/// The monitor watches a log for as long as this exists, or a [`Syncer`] of the log.
 pub(super) struct Watch(Arc<Watched>);
 
 impl Watch {
     /// Starts the monitor's thread, unless it is running.
     pub(super) fn new() -> io::Result<Self> {
-        static CURRENT: Mutex<Option<Arc<Monitor>>> = Mutex::new(None);
-        let mut current = lock(&CURRENT);
-        // A forked child lacks the thread of its parent's monitor, which may have held a lock.
-        current.take_if(|monitor| monitor.process.check().is_err());
-        let monitor = Arc::clone(current.get_or_insert_default());
-        drop(current);
+        let monitor = Monitor::current();
         let watched = Arc::default();
-        lock(&monitor.logs).push((Arc::downgrade(&watched), STALL));
+        lock(&monitor.logs).push((Arc::clone(&watched), STALL));
         monitor.thread.assign("hardlog-monitor", &monitor, Monitor::run);
         monitor.thread.run().map(|()| Self(watched))
     }
 
-    pub(super) fn begin(&self, wal: &Wal) {
-        self.0.get_or_init(|| (wal.fs.root().to_owned(), Arc::clone(&wal.read_shared.pending_io)));
+    pub(super) fn begin(&self, wal: &Arc<Wal>) {
+        let pending_io = Arc::clone(&wal.read_shared.pending_io);
+        self.0.get_or_init(|| (Arc::downgrade(wal), wal.fs.root().to_owned(), pending_io));
     }
+}
+
+/// Has the monitor's thread serve the queued callbacks of a watched log.
+pub(super) fn serve_callbacks(wal: &Arc<Wal>) {
+    let monitor = Monitor::current();
+    let mut unserved = lock(&monitor.unserved);
+    if !unserved.iter().any(|other| Arc::ptr_eq(other, wal)) {
+        unserved.push(Arc::clone(wal));
+    }
+    monitor.thread.wake.now();
 }
 
 #[derive(Default)]
 struct Monitor {
     process: Process,
     /// Each log, with the age at which its next warning is due.
-    logs: Mutex<Vec<(Weak<Watched>, Duration)>>,
+    logs: Mutex<Vec<(Arc<Watched>, Duration)>>,
+    /// The logs whose sync thread could not be started.
+    unserved: Mutex<Vec<Arc<Wal>>>,
     thread: Arc<OnDemandThread>,
 }
 
 impl Monitor {
-    /// Runs until all logs are closed.
+    fn current() -> Arc<Self> {
+        let mut current = lock(&CURRENT);
+        // A forked child lacks the thread of its parent's monitor, which may have held a lock.
+        current.take_if(|monitor| monitor.process.check().is_err());
+        Arc::clone(current.get_or_insert_default())
+    }
+
+    /// Runs until no log is watched.
     fn run(&self) {
         while !lock(&self.logs).is_empty() {
+            let unserved = std::mem::take(&mut *lock(&self.unserved));
+            for wal in unserved {
+                wal.watermark.serve_callbacks(&|| wal.sync());
+            }
             let age = self.check();
             metrics::set(metrics::OLDEST_PENDING_IO, age);
             // I/O that has not started yet cannot count as stalled any sooner.
-            std::thread::sleep(if age.is_zero() { STALL } else { STALL / 2 });
+            self.thread.wake.wait(if age.is_zero() { STALL } else { STALL / 2 });
         }
     }
 
@@ -72,8 +96,8 @@ impl Monitor {
         let mut oldest = Duration::ZERO;
         let mut stalled = Vec::new();
         lock(&self.logs).retain_mut(|(watched, threshold)| {
-            let Some(watched) = watched.upgrade() else { return false };
-            let Some((root, pending_io)) = watched.get() else { return true };
+            let has_watch = Arc::strong_count(watched) > 1;
+            let Some((wal, root, pending_io)) = watched.get() else { return has_watch };
             let age = pending_io.oldest().unwrap_or_default();
             if age >= *threshold {
                 stalled.push((root.clone(), age));
@@ -82,7 +106,7 @@ impl Monitor {
                 *threshold = STALL;
             }
             oldest = oldest.max(age);
-            true
+            has_watch || wal.strong_count() > 0
         });
         // The subscriber may write to the stalled disk, which must not block the open of another log.
         for (root, age) in stalled {
@@ -119,10 +143,10 @@ mod tests {
         let all = [&closed, &opening, &stalled, &idle];
         // The first warning is due at any age.
         let first = Duration::from_nanos(1);
-        lock(&monitor.logs).extend(all.map(|watch| (Arc::downgrade(&watch.0), first)));
+        lock(&monitor.logs).extend(all.map(|watch| (Arc::clone(&watch.0), first)));
         drop(closed);
         stalled.begin(log.wal());
-        idle.0.set((PathBuf::new(), Arc::new(PendingIo::new()))).unwrap();
+        idle.0.set((Weak::new(), PathBuf::new(), Arc::new(PendingIo::new()))).unwrap();
         let io = log.wal().read_shared.pending_io.begin(IoSlot::Sync);
         std::thread::sleep(Duration::from_millis(1));
         let warnings = EventCounter::new(tracing::Level::WARN);

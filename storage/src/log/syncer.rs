@@ -4,7 +4,7 @@
 
 use std::{fmt, sync::Arc, thread};
 
-use super::Ticket;
+use super::{Ticket, monitor};
 use crate::{
     core::Wait,
     error::{Error, Result},
@@ -125,7 +125,7 @@ impl Syncer {
         Err(Error::UnknownTicket { path: wal.fs.root().to_path_buf(), sequence: ticket.seq })
     }
 
-    /// Starts the sync thread. If that fails, serves the queued callbacks on the calling thread.
+    /// Starts the sync thread. If that fails, the monitor serves the queued callbacks.
     fn start_sync_thread(&self) {
         let wal = Arc::clone(&self.wal);
         // Not joined: it exits by itself, after the last callback has run.
@@ -133,7 +133,7 @@ impl Syncer {
         if let Err(e) = builder.spawn(move || wal.watermark.run_thread(&|| wal.sync())) {
             report(&*self.wal.fs, "start a thread", &e);
             self.wal.watermark.cancel_thread();
-            self.wal.watermark.serve_callbacks(&|| self.wal.sync());
+            monitor::serve_callbacks(&self.wal);
         }
     }
 }

@@ -21,7 +21,6 @@ pub(crate) mod snapshots;
 mod tests;
 
 use std::{
-    io::ErrorKind,
     sync::{Arc, Mutex, Weak},
     time::{Duration, Instant},
 };
@@ -34,9 +33,7 @@ use crate::{
     batch::BadPayload,
     core::Core,
     error::{Error, Evidence, Reason, Result},
-    fs::{
-        Access, Dir, File, disk::is_unreadable, if_free, lock_unpoisoned as lock, paced::IO_STEP,
-    },
+    fs::{Access, Dir, File, if_free, lock_unpoisoned as lock, paced::IO_STEP, shows_loss},
     layout::segment_name,
     metrics,
     options::ReadMode,
@@ -178,7 +175,7 @@ pub(crate) enum Coverage {
     Device,
     /// The bytes in the page cache, and those on the device only where none are cached.
     PageCache,
-    /// Nothing, because the file could not be opened, for example for lack of descriptors.
+    /// Nothing, or only a part, because of an error that says nothing about the data.
     Postponed,
 }
 
@@ -207,16 +204,19 @@ impl<'a> Scrubber<'a> {
 
     /// Scrubs a sealed segment, and reports the faulty entries to their groups.
     pub(crate) fn scrub_and_report(&self, segment: &Segment) -> Coverage {
-        let Some((file, coverage)) = self.open(segment) else { return Coverage::Postponed };
+        let Some((file, mut coverage)) = self.open(segment) else { return Coverage::Postponed };
         for log in self.logs() {
             log.faulty.defer_warnings();
         }
         if let Err(e) = self.scrub_file(segment, &*file, self.core.options.scrub_rate) {
-            segment.mark_suspect();
-            let error = format_args!("{e:#}");
-            let segment = segment.id();
-            tracing::error!(%error, segment, "scrub found a damaged or unreadable sealed file");
-            // The worker records the damage on disk.
+            let (error, id) = (format_args!("{e:#}"), segment.id());
+            if e.shows_loss() {
+                tracing::error!(%error, segment = id, "scrub found a damaged or unreadable sealed file");
+            } else {
+                tracing::warn!(%error, segment = id, "scrub postponed: cannot read file");
+                coverage = Coverage::Postponed;
+            }
+            // The worker records any damage on disk.
             self.core.worker_wake.now();
         }
         for log in self.logs() {
@@ -233,9 +233,7 @@ impl<'a> Scrubber<'a> {
             Ok(file) if file.bypass_cache() => Some((file, Coverage::Device)),
             Ok(_) => Some((shared, Coverage::PageCache)),
             // The segment was just trimmed, or else the log's own handle shows what is lost.
-            Err(e) if e.kind() == ErrorKind::NotFound || is_unreadable(&e) => {
-                Some((shared, Coverage::Device))
-            }
+            Err(e) if shows_loss(&e) => Some((shared, Coverage::Device)),
             Err(error) => {
                 tracing::warn!(%error, segment = segment.id(), "scrub postponed: cannot open file");
                 None
@@ -248,7 +246,7 @@ impl<'a> Scrubber<'a> {
     /// digests, and with [`ReadMode::Mapped`] they may map it.
     ///
     /// # Errors
-    /// The first corruption that was found, or `Io`.
+    /// One that shows no loss, after which the scrub is incomplete, or else the first damage.
     fn scrub_file(&self, segment: &Segment, file: &dyn File, rate: u64) -> Result<()> {
         let Some(end) = segment.sealed().map(|sealed| sealed.len) else { return Ok(()) };
         let _span = tracing::debug_span!("scrub", segment = segment.id()).entered();
@@ -272,6 +270,7 @@ impl<'a> Scrubber<'a> {
                     Some(corrupt(at.offset, Reason::Payload))
                 }
                 Ok((ScanStep::Stop { .. }, _)) => Some(corrupt(offset, Reason::BatchHead)),
+                Err(e) if !shows_loss(&e) => return Err(Error::io("scrub", &segment.path, e)),
                 Err(e) => Some(Error::io("scrub", &segment.path, e)),
             };
             if let Some(found) = found {

@@ -17,7 +17,7 @@ use crate::{
     },
     entry::{Entry, Index},
     error::{Error, Result},
-    fs::is_shortage,
+    fs::shows_loss,
     group::{Version, index::extent::LiveExtent},
     layout::SegmentId,
     read::published::PublishedLog,
@@ -56,7 +56,7 @@ impl RunScan {
     /// or `None` once there is no further batch with a readable, valid header.
     ///
     /// # Errors
-    /// `Io` for a shortage. The scan must then not continue.
+    /// `Io` if that shows no loss. The scan must then not continue.
     pub(super) fn next_batch(
         &mut self,
         segment: &Segment,
@@ -83,7 +83,7 @@ impl RunScan {
                     scan.swap_buffer(&mut self.buffer);
                     return Ok(Some(at.end()));
                 }
-                Err(e) if is_shortage(&e) => return Err(io(e)),
+                Err(e) if !shows_loss(&e) => return Err(io(e)),
                 _ => self.has_gap |= scan.offset < context.end,
             }
             self.is_done = segment.sealed().is_none() || !scan.skip_damage().map_err(io)?;
@@ -107,12 +107,12 @@ pub(super) fn scanned_len(segment: &Segment) -> u64 {
 /// Makes the ordinary reads of a batch fail too, after it has failed its digest in a scan.
 ///
 /// # Errors
-/// A shortage.
+/// One that shows no loss.
 #[cold]
 fn reject(segment: &Segment, at: &FoundBatch) -> io::Result<()> {
     // The scan may have read the batch while it was being written, so read it again.
     match segment.check_file(at.offset) {
-        Err(e) if is_shortage(&e) => return Err(e),
+        Err(e) if !shows_loss(&e) => return Err(e),
         // The ordinary reads of its entries check it again, and report the error.
         Err(_) => segment.verified.distrust_all(),
         Ok(_) => {}

@@ -23,7 +23,7 @@ use crate::{
         mend::{erase_bodies, mend_bodies},
     },
     envelope::Mode,
-    fs::{File, SECTOR, is_shortage, read_full},
+    fs::{File, SECTOR, read_full, shows_loss},
     segment::header::SegmentHeader,
 };
 
@@ -274,7 +274,7 @@ impl<'a> Scan<'a> {
     /// none. The steps over unreadable bytes double, so a few batches after those may be skipped.
     ///
     /// # Errors
-    /// A shortage.
+    /// One that shows no loss.
     pub(crate) fn skip_damage(&mut self) -> io::Result<bool> {
         let mut distance = 8;
         while self.offset + distance < self.context.end {
@@ -284,7 +284,7 @@ impl<'a> Scan<'a> {
                     return Ok(true);
                 }
                 Ok(None) => break,
-                Err(e) if is_shortage(&e) => return Err(e),
+                Err(e) if !shows_loss(&e) => return Err(e),
                 Err(_) => distance = SECTOR.max(2 * distance),
             }
         }

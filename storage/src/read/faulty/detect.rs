@@ -1,9 +1,6 @@
 //! Decides whether a failed read makes an entry faulty, and whether an entry is still faulty.
 
-use std::{
-    io::{self, ErrorKind},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::{FaultCause, FaultRecord, PayloadSource};
 use crate::{
@@ -12,10 +9,7 @@ use crate::{
     entry::{Entry, FaultyEntry, Index},
     envelope::PlainChecksum,
     error::{Error, Reason, Result},
-    fs::{
-        disk::is_unreadable,
-        reread::{self, FAILURES_MAX},
-    },
+    fs::reread::{self, FAILURES_MAX},
     group::{Version, index::RowLocation},
     metrics,
     options::OnDamage,
@@ -162,7 +156,7 @@ impl PublishedLog {
     pub(in crate::read) fn record_fault(&self, version: &Version, index: Index, e: Error) -> Error {
         let Some(id) = version.index.id(index) else { return e };
         let reason = match &e {
-            Error::Io { source, .. } if indicates_damage(source) => None,
+            Error::Io { .. } if e.shows_loss() => None,
             Error::Corrupt(damage) => match damage.reason {
                 Reason::Payload | Reason::BatchHead | Reason::Envelope => Some(damage.reason),
                 _ => return e,
@@ -241,14 +235,6 @@ impl PublishedLog {
         let found = region.lost_entries(offset)?.find(|it| (it.0, it.1) == (self.number, index));
         found.map(|(.., lost)| lost)
     }
-}
-
-/// Returns whether a read error suggests that the data is lost. Other errors, such as a lack of
-/// descriptors, memory or permission, say nothing about it.
-fn indicates_damage(error: &io::Error) -> bool {
-    // The standard library never returns `Other`, but an `Fs` does for a file that was replaced.
-    let is_file_lost = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Other);
-    is_unreadable(error) || is_file_lost || error.kind() == ErrorKind::InvalidData
 }
 
 /// Returns whether `faulty` describes the copy of its entry that is live in `version`.
