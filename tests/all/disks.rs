@@ -5,12 +5,14 @@
 use std::{
     fs,
     path::Path,
+    process::Command,
     sync::atomic::{AtomicBool, Ordering},
 };
 
 use hardlog::{
     Entry, Error, HardState, Log, Options,
     fs::{Dir, DiskFs, Fs},
+    options::ReadMode,
 };
 use hardlog_effort::Mount;
 
@@ -48,13 +50,17 @@ fn append_all(log: &mut Log) {
 fn check_full_disk(mkfs: &[&str], mebibytes: u64) {
     let temp_dir = tempfile::tempdir().unwrap();
     let Some(mount) = Mount::of_image(temp_dir.path(), mkfs, mebibytes) else { return };
+    check_full(&mount);
+}
+
+fn check_full(mount: &Mount) {
     let path = mount.path().join("log");
     let mut log = Log::create(&path, options()).unwrap();
     append_all(&mut log);
     log.close().unwrap();
     for term in 2..12 {
         let (mut log, report) = Log::open(&path, options()).unwrap();
-        assert!(report.is_clean(), "{mkfs:?}, term {term}: {report}");
+        assert!(report.is_clean(), "term {term}: {report}");
         let vote = HardState { term, vote: Some(1), commit: 0 };
         log.save_hard_state(vote).unwrap();
         log.sync().unwrap();
@@ -66,7 +72,7 @@ fn check_full_disk(mkfs: &[&str], mebibytes: u64) {
         }
     }
     let (mut log, report) = Log::open(&path, options()).unwrap();
-    assert!(report.is_clean(), "{mkfs:?}: {report}");
+    assert!(report.is_clean(), "{report}");
     assert_eq!(log.hard_state().term, 11);
     let last = log.last_log_index().unwrap();
     log.trim_prefix(last).unwrap();
@@ -94,6 +100,67 @@ fn a_log_on_ext4_recovers_from_a_full_disk() {
 #[ignore = "slow"]
 fn a_log_on_btrfs_recovers_from_a_full_disk() {
     check_full_disk(&["mkfs.btrfs", "-q", "-f"], 160);
+}
+
+/// Runs a program on a path, which must succeed.
+fn run(command: &[&str], path: &Path) -> String {
+    let output = Command::new(command[0]).args(&command[1..]).arg(path).output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Both settings of compression are inherited, and exclude the flag that disables copy-on-write.
+#[test]
+#[ignore = "slow"]
+fn a_log_on_btrfs_keeps_its_reserve_below_a_setting_of_compression() {
+    for attribute in ["+c", "+m"] {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let mkfs = ["mkfs.btrfs", "-q", "-f"];
+        let Some(mount) = Mount::of_image(temp_dir.path(), &mkfs, 160) else { return };
+        run(&["chattr", attribute], mount.path());
+        check_full(&mount);
+        let listed = run(&["lsattr", "-d"], &mount.path().join("log/tmp"));
+        assert!(listed.split(' ').next().unwrap().contains('C'), "{attribute}: {listed}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_project_quota_on_a_part_of_the_directory_is_named() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(mount) = Mount::of_image(temp_dir.path(), XFS, 320) else { return };
+    let path = mount.path().join("log");
+    append(&mut Log::create(&path, options()).unwrap()).unwrap();
+    run(&["xfs_io", "-c", "chproj 42", "-c", "chattr +P"], &path);
+    let error = Log::open(&path, options()).unwrap_err().to_string();
+    assert!(error.contains("project quota"), "{error}");
+}
+
+/// On overlayfs, the lock that shows a mapping ends with its descriptor.
+#[test]
+#[ignore = "slow"]
+fn mapped_payloads_on_overlayfs_outlive_a_reopen_and_a_trim() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let Some(below) = Mount::of_image(temp_dir.path(), EXT4, 24) else { return };
+    let [lower, upper, work, top] = ["lower", "upper", "work", "top"].map(|name| {
+        fs::create_dir(below.path().join(name)).unwrap();
+        below.path().join(name).display().to_string()
+    });
+    let layers = format!("lowerdir={lower},upperdir={upper},workdir={work}");
+    let arguments = ["-t", "overlay", "overlay", "-o", &layers];
+    let Some(mount) = Mount::new(&arguments, top.as_ref()) else { return };
+    let (path, options) = (mount.path().join("log"), options().background(false));
+    let mut log = Log::create(&path, options.clone().read_mode(ReadMode::Mapped)).unwrap();
+    (0..150).for_each(|_| append(&mut log).unwrap());
+    log.scrub_now();
+    let held = log.at(1).unwrap();
+    assert!(fs::read_to_string("/proc/self/maps").unwrap().contains(&*path.to_string_lossy()));
+    log.close().unwrap();
+    let (mut log, _) = Log::open(&path, options).unwrap();
+    log.trim_prefix(150).unwrap();
+    log.reclaim().unwrap();
+    log.close().unwrap();
+    assert!(held.payload == vec![7; 20_000]);
 }
 
 /// Fills the disk at each number of segments, so that a standby file's rename hits each size at

@@ -105,6 +105,18 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     }
 }
 
+/// Converts the error of a rename or a link. `EXDEV` also occurs within one file system.
+fn explain_move(errno: Errno) -> io::Error {
+    const CAUSES: &str = "the two directories differ in their mount, btrfs subvolume, encryption \
+        policy or project quota; make that the same for the log's directory and everything in it";
+    let error = io::Error::from(errno);
+    if errno == Errno::XDEV {
+        io::Error::new(error.kind(), format!("{error}: {CAUSES}"))
+    } else {
+        error
+    }
+}
+
 /// Returns whether an error means that no more files can be opened.
 pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
@@ -235,7 +247,7 @@ impl Fs for DiskFs {
         check_name(to.1)?;
         let old = self.dirs().get(from.0)?;
         let new = self.dirs().for_change(to.0)?;
-        Ok(rustix::fs::renameat(old, from.1, new, to.1)?)
+        rustix::fs::renameat(old, from.1, new, to.1).map_err(explain_move)
     }
 
     fn rename_space(&self) -> u64 {
@@ -253,7 +265,7 @@ impl Fs for DiskFs {
         check_name(to.1)?;
         let old = self.dirs().get(from.0)?;
         let new = self.dirs().for_change(to.0)?;
-        Ok(rustix::fs::linkat(old, from.1, new, to.1, AtFlags::empty())?)
+        rustix::fs::linkat(old, from.1, new, to.1, AtFlags::empty()).map_err(explain_move)
     }
 
     fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {

@@ -164,8 +164,8 @@ pub trait File: Send + Sync + fmt::Debug {
         Ok(false)
     }
 
-    /// Like [`File::is_sole`], for a file that has no hard link left. On Linux, this also detects the
-    /// mappings of other handles and processes.
+    /// Like [`File::is_sole`], for a file that has no hard link left. This also detects the mappings
+    /// of other handles and, on most Linux file systems, those of other processes.
     ///
     /// # Errors
     /// Any file system error.

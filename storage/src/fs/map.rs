@@ -27,28 +27,34 @@ use super::lock_unpoisoned;
 /// The most mappings in the process: a quarter of Linux's default limit.
 const COUNT_MAX: usize = 16_384;
 
-/// The number and the total length of the mappings in the process.
-static MAPPED: Mutex<(usize, u64)> = Mutex::new((0, 0));
+/// The device and inode numbers of a file, if the system has them.
+pub(super) type Inode = Option<(u64, u64)>;
+
+/// The file and the length of each mapping in the process.
+static MAPPED: Mutex<Vec<(Inode, u64)>> = Mutex::new(Vec::new());
 
 /// The part of the process's budget that one mapping uses.
-type Reservation = DropGuard<u64, fn(u64)>;
+type Reservation = DropGuard<(Inode, u64), fn((Inode, u64))>;
 
 /// Returns `None` unless all mappings together stay within `len_max` bytes and [`COUNT_MAX`].
-fn reserve(len: u64, len_max: u64) -> Option<Reservation> {
-    let (count, total) = &mut *lock_unpoisoned(&MAPPED);
-    if *count >= COUNT_MAX || total.saturating_add(len) > len_max {
+fn reserve(inode: Inode, len: u64, len_max: u64) -> Option<Reservation> {
+    let mut all = lock_unpoisoned(&MAPPED);
+    let total: u64 = all.iter().map(|(_, len)| len).sum();
+    if all.len() >= COUNT_MAX || total.saturating_add(len) > len_max {
         return None;
     }
-    (*count, *total) = (*count + 1, *total + len);
-    Some(Reservation::new(len, |len| {
-        let (count, total) = &mut *lock_unpoisoned(&MAPPED);
-        (*count, *total) = (*count - 1, *total - len);
+    all.push((inode, len));
+    Some(Reservation::new((inode, len), |own| {
+        let mut all = lock_unpoisoned(&MAPPED);
+        let at = all.iter().position(|other| *other == own).expect("it was pushed above");
+        all.swap_remove(at);
     }))
 }
 
-/// Returns whether the process has a mapping of any log.
-pub(crate) fn exists() -> bool {
-    lock_unpoisoned(&MAPPED).0 > 0
+/// Returns whether the process has a mapping of a file, through any handle and any open of its log.
+#[cfg(unix)]
+pub(super) fn exists(inode: Inode) -> bool {
+    lock_unpoisoned(&MAPPED).iter().any(|(other, _)| *other == inode)
 }
 
 /// A quarter of the address space that the process may use.
@@ -95,19 +101,19 @@ impl AsRef<[u8]> for Mapped {
 /// # Errors
 /// Any `mmap` error, such as lack of memory or an unsupported file system.
 #[expect(unsafe_code, reason = "mmap has no safe wrapper; see the SAFETY comment")]
-pub(super) fn map(file: &File, maps: &Maps) -> io::Result<Option<Bytes>> {
-    let Some(reservation) = reserve(file.metadata()?.len(), mapped_len_max()) else {
+pub(super) fn map(file: &File, inode: Inode, maps: &Maps) -> io::Result<Option<Bytes>> {
+    let Some(reservation) = reserve(inode, file.metadata()?.len(), mapped_len_max()) else {
         return Ok(None);
     };
-    // See `File::is_deleted`. On Linux, the lock lasts as long as the mapping.
+    // See `File::is_deleted`. On Linux, the lock lasts as long as the mapping, except on overlayfs.
     #[cfg(unix)]
     let _ = fs2::FileExt::try_lock_shared(file);
     // SAFETY: `Mmap` is unsound if bytes that are read through it change or are truncated away.
     // The engine maps only files that it has sealed or renamed into place, and unlinking leaves the
     // mapped inode intact. It shortens a segment only beyond the sealed length, where no reader
     // looks. It overwrites or empties a file only if it holds the only handle and no mapping of that
-    // remains. A later open never overwrites the file. On Linux, the lock above keeps it from
-    // emptying the file; elsewhere, only its read mode or a mapping in its own process does (see
+    // remains. A later open never overwrites the file, and does not empty one that `exists` knows.
+    // Another process is kept from that by the lock above, or else only by its read mode (see
     // `stream::file_pool` and `segment::deleted`). The directory lock excludes other writers.
     let map = unsafe { Mmap::map(file) }?;
     let mapped = Mapped { map, _counted: Maps::clone(maps), _reservation: reservation };
@@ -122,7 +128,7 @@ mod tests {
     fn mappings_share_a_budget_and_return_their_part() {
         // Far more than the other tests of this process map.
         const LEN: u64 = 1 << 50;
-        let reserve = || reserve(LEN, 5 * LEN / 2);
+        let reserve = || reserve(None, LEN, 5 * LEN / 2);
         let (first, second) = (reserve(), reserve());
         assert!(first.is_some() && second.is_some() && reserve().is_none());
         drop(first);

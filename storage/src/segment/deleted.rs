@@ -10,7 +10,7 @@ use std::{
 
 use super::{Segment, fill, header::BATCHES_OFFSET};
 use crate::{
-    fs::{Access, Dir, File, Fs, Process, SyncPoint, map},
+    fs::{Access, Dir, File, Fs, Process, SyncPoint},
     layout::segment_name,
     options::{Options, ReadMode},
 };
@@ -85,12 +85,10 @@ impl Segment {
     }
 }
 
-/// Opens a segment of an earlier open, unless its payloads may still be mapped. Only on Linux would
-/// a new handle show that.
+/// Opens a segment of an earlier open, unless an earlier process may still have its payloads mapped.
+/// Not every system lets [`File::is_deleted`] see that.
 fn open_earlier(fs: &dyn Fs, options: &Options, (dir, name): (Dir, &str)) -> Option<Arc<dyn File>> {
-    let may_be_mapped =
-        options.read_mode == ReadMode::Mapped || (!cfg!(target_os = "linux") && map::exists());
-    if may_be_mapped { None } else { fs.open(dir, name, Access::ReadWrite).ok() }
+    (options.read_mode != ReadMode::Mapped).then(|| fs.open(dir, name, Access::ReadWrite).ok())?
 }
 
 /// Deletes and empties a segment that is not part of the open log, or an earlier open's file for one.

@@ -95,8 +95,10 @@ impl Disk {
             }
             other => other?,
         };
-        let replaced =
-            || io::Error::other(format!("{name}: the file was replaced after it was opened"));
+        let replaced = || {
+            let message = format!("{name}: the file was replaced after it was opened");
+            io::Error::new(io::ErrorKind::NotFound, message)
+        };
         is_same_file(&file.metadata()?, identity).then_some(file).ok_or_else(replaced)
     }
 }
@@ -338,7 +340,7 @@ impl File for DiskFile {
     }
 
     fn map(&self) -> io::Result<Option<Bytes>> {
-        map::map(&*self.open()?, &self.maps)
+        map::map(&*self.open()?, self.inode()?, &self.maps)
     }
 
     fn is_sole(&self) -> io::Result<bool> {
@@ -347,10 +349,13 @@ impl File for DiskFile {
 
     fn is_deleted(&self) -> io::Result<bool> {
         let file = self.open()?;
-        // A mapping holds a shared lock, also in a process that has closed the log.
-        let is_unmapped =
-            || self.maps.is_empty() && fs2::FileExt::try_lock_exclusive(&*file).is_ok();
-        Ok(rustix::fs::fstat(&*file)?.st_nlink == 0 && is_unmapped())
+        let metadata = file.metadata()?;
+        // The shared lock of a mapping shows one in another process, which has closed the log.
+        let is_unmapped = || {
+            !map::exists(Some(inode_of(&metadata)))
+                && fs2::FileExt::try_lock_exclusive(&*file).is_ok()
+        };
+        Ok(metadata.nlink() == 0 && is_unmapped())
     }
 
     fn inode(&self) -> io::Result<Option<(u64, u64)>> {

@@ -311,13 +311,19 @@ pub(super) fn is_cross_mount(from: &fs::File, to: &fs::File) -> bool {
 
 /// On btrfs, disables copy-on-write for new files in `dir`. Otherwise every overwrite needs new
 /// space, so a vote or an allocated snapshot could not be written on a full disk. This also disables
-/// btrfs checksums, but the log has its own.
+/// btrfs compression and checksums, but the log has its own.
 pub(super) fn disable_copy_on_write(dir: &fs::File) {
+    /// `FS_NOCOMP_FL`.
+    const NO_COMPRESSION: IFlags = IFlags::from_bits_retain(0x400);
     if file_system_type(dir) == Some(BTRFS)
         && let Ok(flags) = ioctl_getflags(dir)
+        && !flags.contains(IFlags::NOCOW)
     {
+        // btrfs refuses the flag while the directory has either setting of compression.
+        let flags = flags.difference(IFlags::COMPRESSED | NO_COMPRESSION);
         // After a failure, the log works as on any other copy-on-write file system.
-        let _ = ioctl_setflags(dir, flags | IFlags::NOCOW);
+        let _ =
+            ioctl_setflags(dir, flags).and_then(|()| ioctl_setflags(dir, flags | IFlags::NOCOW));
     }
 }
 

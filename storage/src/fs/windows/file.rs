@@ -103,7 +103,7 @@ impl File for DiskFile {
     }
 
     fn map(&self) -> io::Result<Option<Bytes>> {
-        map::map(self.reader(), &self.maps)
+        map::map(self.reader(), None, &self.maps)
     }
 
     fn is_sole(&self) -> io::Result<bool> {
