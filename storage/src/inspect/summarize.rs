@@ -138,16 +138,19 @@ fn corrupt_group(number: GroupNumber, cause: &GroupCorruption, path: &Path) -> F
 fn inconsistencies(number: GroupNumber, state: &LogState, path: &Path) -> Vec<Finding> {
     let mut findings = Vec::new();
     let LogState { next, hard_state: HardState { term, commit, .. }, .. } = *state;
-    let finding = |code, detail: String| Finding::error(code, path, detail).for_group(number);
     if commit > 0 && commit >= next {
         let detail = format!("the commit index is {commit} but the log ends before entry {next}");
-        findings.push(finding(Code::W403, detail));
+        findings.push(Finding::error(Code::W403, path, detail).for_group(number));
     }
     // A term of 0 means that the application keeps its hard state elsewhere.
     if let Some(last) = state.last_id().filter(|last| term > 0 && last.term > term) {
         let EntryId { index, term: later, .. } = last;
-        let detail = format!("the hard state has term {term} but entry {index} has term {later}");
-        findings.push(finding(Code::W404, detail).entry(last));
+        let detail = format!(
+            "the hard state has term {term} but entry {index} has term {later}; a crash leaves \
+             this if the application saves an entry before its term"
+        );
+        let finding = Finding::new(Code::W404, Severity::Note, path, detail);
+        findings.push(finding.for_group(number).entry(last));
     }
     findings
 }

@@ -279,12 +279,12 @@ fn invariants(code: Code) -> Explanation {
             "Do not let the node vote. Replace it under a new id.",
         ),
         _ => page(
-            "The term in the hard state is lower than the term of an entry. A hard state update \
-             was lost, or the application did not save it.",
-            "The node might vote twice in one term.",
-            "Do not let the node vote. Replace it under a new id. If this is the only copy, run \
-             wal-tool repair DIR, which raises the term to that of the last entry, and says whether \
-             a vote may be lost.",
+            "The term in the hard state is lower than the term of an entry. The application saved \
+             the entry first, and stopped before it saved the term. A hard state that damage has \
+             destroyed is reported under another code.",
+            "None, if the application syncs its term and vote before it answers a peer.",
+            "Start the node. If the note persists after it has rejoined, check that the \
+             application saves its term.",
         ),
     }
 }

@@ -39,7 +39,7 @@ const CASES: [Case; 25] = [
     ("W401", 3, index_gap),
     ("W402", 3, decreasing_term),
     ("W403", 3, commit_past_the_end),
-    ("W404", 3, stale_hard_state),
+    ("W404", 0, stale_hard_state),
     ("W501", 3, logs::bad_snapshot),
     ("W502", 3, logs::missing_snapshot),
     ("W503", 3, logs::short_snapshot),

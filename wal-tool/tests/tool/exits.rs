@@ -78,7 +78,7 @@ fn format_fixtures_have_the_expected_verdicts() {
         ("empty", 0, &[]),
         ("missing-marker", 1, &["W102 warning"]),
         ("promise-beyond-the-end", 1, &["W101 warning"]),
-        ("reopened", 3, &["W404 error"]),
+        ("reopened", 0, &["W404 note"]),
         ("reset", 1, &["W103 warning", "W103 warning"]),
         ("rotten-head", 3, &["W201 error"]),
         ("rotten-payload", 3, &["W202 error"]),

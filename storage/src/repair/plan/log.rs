@@ -505,11 +505,10 @@ impl LogPlanner<'_> {
         plan.vows_doubtful = ours.hidden.any;
         plan.slots_doubtful = ours.slots_doubtful;
         if let Some(last) = last.filter(|last| hs.term > 0 && last.term > hs.term) {
-            // A node that holds an entry of some term must have seen that term.
+            // A node that holds an entry of some term must have seen that term. If its hard state is
+            // intact, it has not voted in it.
             hs.term = last.term;
             hs.vote = None;
-            // An intact hard state shows that the node never voted in a term of the replica's.
-            plan.vows_doubtful |= ours.ledger.id(last.index) == Some(last);
         }
         let dropped = plan.loss.map(|loss| loss.first);
         let may_be_unrecorded = ours.is_stateless()

@@ -65,15 +65,18 @@ fn a_vote_in_a_slot_is_kept_or_reported_as_lost() {
 }
 
 #[test]
-fn a_term_that_the_repair_raises_is_recorded_as_announced() {
+fn a_term_that_the_repair_raises_puts_no_intact_vote_in_doubt() {
     let fs = SimFs::new(1);
     let (groups, mut log) = create(&fs, None);
-    log.append_commands(2, ["ahead of its term"]).unwrap();
+    log.append_commands(2, ["ahead of its term", "cut"]).unwrap();
+    let keep_to = log.last_log_index().map(|last| last - 1);
     drop(log);
     groups.close().unwrap();
-    let plan = repair(&fs, RepairOptions::default().for_group(None)).plan;
-    assert!(plan.vows_doubtful);
-    assert_eq!([plan.data_loss, open(&fs, None).data_loss()], [Some(DataLoss::Vote); 2]);
+    let plan =
+        repair(&fs, RepairOptions { keep_to, ..RepairOptions::default() }.for_group(None)).plan;
+    let log = open(&fs, None);
+    assert_eq!((log.hard_state().term, plan.vows_doubtful), (2, false));
+    assert!(plan.data_loss == log.data_loss() && plan.data_loss < Some(DataLoss::Vote));
 }
 
 #[test]
