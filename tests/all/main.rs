@@ -3,6 +3,7 @@
 //!
 //! | Module | Checks |
 //! |---|---|
+//! | `accepted_calls` | `verify` finds no error in what the library has accepted |
 //! | `ack` | Acknowledged writes survive SIGKILL and torn writes |
 //! | `combined` | The engine matches a model when all features and faults are combined |
 //! | `compat` | The engine and an independent reader can read every released format |
@@ -11,6 +12,7 @@
 //! | `damage` | No flipped bit, truncation, or lost block or file returns wrong data |
 //! | `data_loss` | The record of a loss lasts until it is acknowledged |
 //! | `disks` | A log recovers from a full disk on real file systems |
+//! | `dropped_logs` | Dropping a log records what is durable, without a sync |
 //! | `encryption` | An encrypted directory reveals no data, and a wrong key changes nothing |
 //! | `faulty` | No payload that may be intact is destroyed, and a refill lasts |
 //! | `fuzz` | No input causes a panic or exceeds a limit |
@@ -24,6 +26,7 @@
 //! | `lost_writes` | A batch that fails only its digest is reported, and never copied |
 //! | `model` | The format model loses no data, and needs each of its rules |
 //! | `persister` | The persister of the API reference runs a cluster through power cuts |
+//! | `read_routes` | Every way to read checks digests, and takes no shortage for damage |
 //! | `readme` | The README's example runs, and the manual's links are valid |
 //! | `repair` | A repair drops exactly what its plan names, and can be interrupted |
 //! | `single_faults` | No procedure returns wrong data or hides a loss after one fault |
@@ -33,6 +36,8 @@
 //!
 //! Shared code is in the `hardlog_tests` library.
 
+#[cfg(test)]
+mod accepted_calls;
 #[cfg(test)]
 mod ack;
 #[cfg(test)]
@@ -51,6 +56,8 @@ mod damage;
 mod data_loss;
 #[cfg(test)]
 mod disks;
+#[cfg(test)]
+mod dropped_logs;
 #[cfg(test)]
 mod encryption;
 #[cfg(test)]
@@ -79,8 +86,9 @@ mod model;
 #[cfg(test)]
 mod persister;
 #[cfg(test)]
-mod readme;
+mod read_routes;
 #[cfg(test)]
+mod readme;
 #[cfg(test)]
 mod repair;
 #[cfg(test)]
