@@ -98,7 +98,11 @@ fn the_first_read_does_not_hold_its_batch_in_memory() {
     let options = Options::new().background(false);
     let mut log = Log::create(dir.path().join("log"), options).unwrap();
     log.append_commands(1, std::iter::repeat_n(vec![7; 16_000], 500)).unwrap();
-    log.sync().unwrap();
+    // Later syncs displace its start from the ring.
+    for _ in 0..2 {
+        log.append_commands(1, [vec![8; 16_000]]).unwrap();
+        log.sync().unwrap();
+    }
     for index in [1, 2] {
         let before = bytes_read();
         let peak = measure(|| drop(log.at(index).unwrap())).bytes_max;

@@ -140,7 +140,7 @@ pub(crate) fn torn() -> SimFs {
     log.append(&entries(601..611, 7)).expect("append the entries");
     log.sync().expect("sync the log");
     log.append(&entries(611..621, 7)).expect("append the entries");
-    drop(log);
+    let disk = disk.kill_image();
     let last = *segments(&disk).last().expect("the list is not empty");
     let at = place(&disk, last, 615);
     disk.zero(Dir::Root, &segment_name(last), at / 512 * 512..at / 512 * 512 + 1024);
