@@ -64,10 +64,6 @@ use crate::{
 pub(crate) const VOTE: u64 = 1;
 /// The metadata slot of the last committed id. It is ordered with the entries.
 pub(crate) const COMMITTED: u64 = 2;
-/// The id under which `v0_10::receive` stores a second, unverified transfer of a snapshot that
-/// already has a file. The id sorts before every snapshot of a committed entry, so the log deletes
-/// this file first.
-pub(crate) const STAGED_SNAPSHOT: EntryId = EntryId { index: 0, term: u64::MAX, tag: 0 };
 
 /// The state of a store. It does not keep the log open; an [`OpenLog`] does.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ mod voters;
 pub use log::{LogReader, LogStore};
 pub use machine::{SnapshotBuilder, StateMachine};
 pub use node::Node;
-pub use transfer::{receive, receive_verified};
+pub use transfer::receive_verified;
 
 use openraft::{
     NodeId, RaftTypeConfig,

@@ -9,9 +9,9 @@ use std::{
     sync::{Arc, MutexGuard},
 };
 
-use hardlog::{Batch, EntryId, SnapshotMark, SnapshotReader, snapshot::SnapshotWriter};
+use hardlog::{Batch, EntryId, SnapshotMark, SnapshotReader, internal::OpenraftSlots, snapshot::SnapshotWriter};
 
-use super::{Backend, OpenLog, STAGED_SNAPSHOT, lock};
+use super::{Backend, OpenLog, lock};
 use crate::{error::Error, pool::Pool};
 
 impl OpenLog {
@@ -120,7 +120,7 @@ impl Backend {
         let first = self.state().first_log_index();
         let id_at = |index| self.state().id_at(index).ok();
         let mut info = self.snapshots.usable_matching(mark.id, first, id_at)?;
-        if info.id == STAGED_SNAPSHOT {
+        if info.id == OpenraftSlots::STAGED_SNAPSHOT {
             // Unverified data is no fallback; report what is wrong with the marked snapshot.
             info = self.snapshots.verify(mark.id)?;
         }

@@ -26,7 +26,7 @@ use openraft::{
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
     app::App,
-    backend::{Backend, OpenLog, STAGED_SNAPSHOT, must_replace},
+    backend::{Backend, OpenLog, must_replace},
     codec::{self, Codec},
     error::{Error, ValueKind},
     pool::Pool,
@@ -156,12 +156,6 @@ where
         let _installing = self.backend.begin_installation();
         if self.backend.is_outdated(id) {
             return Ok(());
-        }
-        if snapshot.id() == STAGED_SNAPSHOT {
-            // This file is a second, unverified transfer of the snapshot. If the snapshot is
-            // already installed, use the installed file, which unverified data must not replace.
-            let current = self.backend.read_with(Pool::Read, Backend::current_snapshot).await?;
-            snapshot = current.filter(|file| file.id() == id).unwrap_or(snapshot);
         }
         let encoded = encode_meta::<C, K>(meta)?;
         // Deserialize first, so that a snapshot which the application cannot read is never marked.

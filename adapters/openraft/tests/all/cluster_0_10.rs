@@ -26,7 +26,7 @@ use openraft::{
 };
 
 use self::scenarios::Link;
-use crate::{
+use crate::{transfers::receive, 
     app::{Advanced as C, Lines},
     log::{entry, id},
     power::{LARGE_LEN, PowerCut, new_disk, open_logs},
@@ -123,7 +123,7 @@ async fn a_node_restarts_after_its_own_state_machine_has_replaced_conflicting_en
     };
     assert!(node.append_entries(uncommitted).await.unwrap().is_ok());
     let meta = SnapshotMetaOf::<C> { last_log_id: Some(id(2, 3, 5)), ..Default::default() };
-    let snapshot = v0_10::receive::<C, MessagePack>(&files, &meta, &mut std::io::empty()).unwrap();
+    let snapshot = receive::<C, MessagePack>(&files, &meta, b"").unwrap();
     let snapshot = SnapshotOf::<C, SnapshotReader> { meta, snapshot };
     node.install_full_snapshot(VoteOf::<C>::new_committed(2, 3), snapshot).await.unwrap();
 
@@ -230,7 +230,7 @@ async fn send_outdated_snapshot(node: &Node) -> Result<(), String> {
     let (log, _) =
         hardlog::Log::open_on(Arc::new(SimFs::new(2)), options.segment_size(64 << 10)).unwrap();
     let meta = SnapshotMetaOf::<C> { last_log_id: Some(id(0, 2, 5)), ..Default::default() };
-    let file = v0_10::receive::<C, MessagePack>(&log.snapshots(), &meta, &mut std::io::empty());
+    let file = receive::<C, MessagePack>(&log.snapshots(), &meta, b"");
     let snapshot = SnapshotOf::<C, SnapshotReader> { meta, snapshot: file.unwrap() };
     let installed = node.install_full_snapshot(Vote::new_committed(0, 2), snapshot).await;
     installed.map(drop).map_err(|error| error.to_string())

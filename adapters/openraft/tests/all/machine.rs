@@ -14,14 +14,14 @@ use hardlog::{
         sim::{Model, Rng, SimFs},
     },
 };
-use hardlog_openraft::{Bincode, Error, ValueKind, v0_9, v0_10};
+use hardlog_openraft::{Bincode, Error, SnapshotDigest, ValueKind, v0_9, v0_10};
 use openraft::{
     RaftSnapshotBuilder,
     storage::{RaftStateMachine, SnapshotMeta},
 };
 use openraft09::{RaftSnapshotBuilder as _, storage::RaftStateMachine as _};
 
-use crate::{
+use crate::{transfers::receive, 
     app::{Advanced, Config09, Lines},
     log::{entry, id},
     now,
@@ -111,7 +111,8 @@ fn a_received_snapshot_is_installed_atomically() {
     let files = follower.snapshots();
     let mut sent = snapshot.snapshot;
     let cut = crash_images_of(&disk, 4, || {
-        let received = v0_10::receive::<C, Bincode>(&files, &snapshot.meta, &mut sent);
+        let digest = SnapshotDigest::of(&sent);
+        let received = v0_10::receive_verified::<C, Bincode>(&files, &snapshot.meta, digest, &mut sent);
         now(follower.install_snapshot(&snapshot.meta, received.unwrap())).unwrap();
     });
     check(&cut, [(None, 0), (Some(49), 50)]);
@@ -178,8 +179,7 @@ fn metadata_and_states_that_do_not_decode_are_typed_errors_and_never_marked() {
     // A state that is not valid UTF-8.
     let (_store, mut machine) = started(&SimFs::new(7));
     let meta = SnapshotMeta { last_log_id: Some(id(1, 1, 4)), ..SnapshotMeta::default() };
-    let mut bytes: &[u8] = &[0xFF];
-    let received = v0_10::receive::<C, Bincode>(&machine.snapshots(), &meta, &mut bytes);
+    let received = receive::<C, Bincode>(&machine.snapshots(), &meta, &[0xFF]);
     assert!(now(machine.install_snapshot(&meta, received.unwrap())).is_err());
     assert!(now(machine.get_current_snapshot()).unwrap().is_none());
     assert_eq!(applied(&mut machine), (None, 0));
@@ -291,7 +291,7 @@ fn a_log_that_ends_in_a_later_term_continues_after_an_installed_snapshot() {
     now(store.append([entry(1, 1, 0), entry(3, 3, 1)], IOFlushed::noop())).unwrap();
     let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
     let files = machine.snapshots();
-    let received = v0_10::receive::<C, Bincode>(&files, &meta, &mut &b""[..]);
+    let received = receive::<C, Bincode>(&files, &meta, b"");
     let images = crash_images_of(&disk, 1, || {
         now(machine.install_snapshot(&meta, received.unwrap())).unwrap();
         now(store.purge(last)).unwrap();

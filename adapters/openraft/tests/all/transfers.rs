@@ -1,8 +1,12 @@
 //! A truncated or corrupt snapshot transfer is rejected and replaces nothing.
 
-use std::io::{self, Cursor, ErrorKind, Read};
+use std::{
+    fs,
+    io::{self, Cursor, ErrorKind, Read},
+    path::Path,
+};
 
-use hardlog::{SnapshotReader, fs::sim::SimFs};
+use hardlog::{SnapshotReader, SnapshotStore, fs::sim::SimFs};
 use hardlog_openraft::{Bincode, SnapshotDigest, v0_9, v0_10};
 use openraft::{
     RaftSnapshotBuilder, storage::RaftStateMachine, type_config::alias::SnapshotMetaOf,
@@ -15,6 +19,16 @@ use crate::{
     now,
     power_cuts::open,
 };
+
+/// Stores `data` as a complete transfer.
+pub(crate) fn receive<T: v0_10::Config, K: v0_10::Codecs<T>>(
+    files: &SnapshotStore,
+    meta: &SnapshotMetaOf<T>,
+    mut data: &[u8],
+) -> io::Result<SnapshotReader> {
+    let digest = SnapshotDigest { len: data.len() as u64, crc: crc32fast::hash(data) };
+    v0_10::receive_verified::<T, K>(files, meta, digest, &mut data)
+}
 
 fn machine(disk: &SimFs) -> v0_10::StateMachine<C, Lines, Bincode> {
     v0_10::StateMachine::open(&v0_10::LogStore::inline(open(disk)), Lines::default()).unwrap()
@@ -54,11 +68,6 @@ impl Transfer {
         )
     }
 
-    fn unverified(&self, mut data: &[u8]) -> io::Result<SnapshotReader> {
-        let machine = machine(&self.disk);
-        v0_10::receive::<C, Bincode>(&machine.snapshots(), &self.meta, &mut data)
-    }
-
     fn install(&self, file: SnapshotReader) {
         now(machine(&self.disk).install_snapshot(&self.meta, file)).unwrap();
     }
@@ -86,24 +95,32 @@ fn a_verified_transfer_accepts_only_the_exact_data() {
     }
 }
 
+/// A function that reads a peer's stream must be given the length and the checksum to expect.
 #[test]
-fn an_unverified_transfer_never_replaces_the_installed_snapshot() {
-    let transfer = Transfer::new();
-    let data = &transfer.data;
-    transfer.install(transfer.unverified(data).unwrap());
-    assert!(transfer.unverified(&data[..100]).is_err());
-    for wrong in [vec![b'x'; data.len()], data.repeat(2)] {
-        transfer.install(transfer.unverified(&wrong).unwrap());
-        assert_eq!(transfer.lines_after_restart(), 100);
+fn every_public_function_that_reads_a_stream_takes_a_digest() {
+    let adapters = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut paths =
+        ["core", "openraft", "raft-rs"].map(|it| adapters.join(it).join("src")).to_vec();
+    let mut found = Vec::new();
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let text = fs::read_to_string(path).unwrap().replace("pub async fn ", "pub fn ");
+        for item in text.split("pub fn ").skip(1) {
+            let signature = item.split('{').next().unwrap();
+            let mut words = signature.split(|it: char| !it.is_alphanumeric() && it != '_');
+            let name = words.next().unwrap();
+            if words.any(|word| word.ends_with("Read")) {
+                found.push((name.to_owned(), signature.contains("SnapshotDigest")));
+            }
+        }
     }
-}
-
-#[test]
-fn an_abandoned_unverified_transfer_does_not_block_its_retry() {
-    let transfer = Transfer::new();
-    transfer.unverified(&transfer.data[..100]).unwrap();
-    transfer.install(transfer.unverified(&transfer.data).unwrap());
-    assert_eq!(transfer.lines_after_restart(), 100);
+    found.sort();
+    // Under openraft 0.9, the digest is in the snapshot's id; see the next test.
+    let expected = [("install_snapshot", false), ("receive_verified", true)];
+    assert_eq!(found, expected.map(|(name, has_digest)| (name.to_owned(), has_digest)));
 }
 
 #[test]
