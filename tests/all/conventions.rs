@@ -2,6 +2,7 @@
 //!
 //! Each rule is a function from files to violations, and has a test with a file that violates it.
 
+mod clients;
 mod discards;
 mod layers;
 

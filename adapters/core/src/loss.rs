@@ -1,10 +1,15 @@
 //! Decides what a log may have lost. Every start of a store or a `Node` asks here.
 
-use hardlog::{DataLoss, Log, LogReader};
+use hardlog::{DataLoss, Log, LogReader, inspect::Client};
 
-/// The metadata slot that is non-empty while a node is recovering. Unlike `maybe_lost`, it is not
-/// cleared by a trim. It exists from a node's first start.
-pub const RECOVERY_SLOT: u64 = u64::MAX;
+/// The metadata slot that names the adapter, and records whether a node is recovering. Unlike
+/// `maybe_lost`, that is not cleared by a trim. The slot exists from a node's first start.
+pub const RECOVERY_SLOT: u64 = Client::SLOT;
+
+/// Whether [`RECOVERY_SLOT`] records a recovery.
+pub(crate) fn is_recovering(log: &LogReader) -> bool {
+    log.meta(RECOVERY_SLOT).is_some_and(|value| value.first().is_some_and(|flag| *flag != 0))
+}
 
 /// What a log may have lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,11 +36,10 @@ impl Loss {
     /// As [`Self::of`], without access to the log's handle.
     #[must_use]
     pub fn of_reader(log: &LogReader) -> Self {
-        let is_recovering = log.meta(RECOVERY_SLOT).is_some_and(|value| !value.is_empty());
         match log.data_loss() {
             // The plain store never acknowledges a tail, which counts only until it is trimmed.
             None | Some(DataLoss::UnprovenTail) => {
-                if is_recovering || log.maybe_lost().is_some() {
+                if is_recovering(log) || log.maybe_lost().is_some() {
                     Self::Tail
                 } else {
                     Self::None

@@ -2,11 +2,14 @@
 
 use std::path::Path;
 
-use hardlog::{Batch, Class, Groups, Log, Options, RecoveryReport, Result};
+use hardlog::{
+    Class, Groups, Log, Options, RecoveryReport, Result, inspect::Client,
+    internal::slots::VOTE_IN_DOUBT,
+};
 
 use crate::{
-    loss::Loss,
-    recovery::{RECOVERY_SLOT, TAIL_LOST, reserve_batch},
+    loss::{Loss, RECOVERY_SLOT, is_recovering},
+    recovery::begin_batch,
     release::open_after_release,
 };
 
@@ -44,15 +47,14 @@ pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, R
 pub fn accept_lost_vote(log: &mut Log) -> Result<()> {
     if Loss::of(log) == Loss::Vote {
         // DURABILITY: needs no sync. If this write is lost, the node refuses to start again.
-        let mut batch = Batch::new();
-        log.write(batch.save_meta(RECOVERY_SLOT, Class::Ordered, TAIL_LOST).acknowledge_loss())?;
+        log.write(begin_batch(log).acknowledge_loss())?;
     }
     Ok(())
 }
 
-/// Prepares a log for a store: reports a dropped tail, and creates [`RECOVERY_SLOT`], so that the
-/// application cannot use up all slots.
-pub fn prepare_log(log: &mut Log) {
+/// Prepares a log for a store: reports a dropped tail, and marks the log as the adapter's. That
+/// creates [`RECOVERY_SLOT`] before the application can use up all slots.
+pub fn prepare_log(log: &mut Log, client: Client) {
     if Loss::of(log) == Loss::Tail {
         tracing::info!(
             log = %log.log_id(),
@@ -60,10 +62,80 @@ pub fn prepare_log(log: &mut Log) {
             "writes at the end of the log were dropped, which is normal after a power cut"
         );
     }
-    if let Some(batch) = reserve_batch(log)
-        && let Err(error) = log.write(&batch)
-    {
+    // The slot of an earlier release may be the only record of a lost vote. No node starts then.
+    let has_lost_vote = log.meta(RECOVERY_SLOT).is_some_and(|value| value == VOTE_IN_DOUBT);
+    if has_lost_vote || Client::of(|key| log.meta(key)).is_some() {
+        return;
+    }
+    // DURABILITY: needs no sync. The sync of the node's next vote includes it.
+    let mark = client.mark(is_recovering(&log.reader()));
+    if let Err(error) = log.save_meta(RECOVERY_SLOT, Class::Ordered, &mark) {
         // The node still starts, because it could not free a full disk otherwise.
-        tracing::warn!(%error, "cannot create the recovery slot; the next start tries again");
+        tracing::warn!(%error, "cannot mark the log as the adapter's; the next start tries again");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use hardlog::{DataLoss, fs::sim::SimFs, types::META_SLOTS_MAX};
+
+    use super::*;
+    use crate::recovery::finish_batch;
+
+    fn options() -> Options {
+        Options::new().segment_size(64 << 10).background(false)
+    }
+
+    /// Returns a log of an earlier release, whose application uses all other slots.
+    fn unmarked(disk: &SimFs, record: &[u8]) -> Log {
+        let mut log = Log::create_on(Arc::new(disk.clone()), options()).unwrap();
+        for key in 1..META_SLOTS_MAX as u64 {
+            log.save_meta(key, Class::Ordered, b"own").unwrap();
+        }
+        log.save_meta(RECOVERY_SLOT, Class::Ordered, record).unwrap();
+        log
+    }
+
+    fn client_of(log: &Log) -> Option<Client> {
+        Client::of(|key| log.meta(key))
+    }
+
+    #[test]
+    fn the_mark_takes_no_slot_and_keeps_the_record_of_a_loss() {
+        let records: [(&[u8], _); 3] =
+            [(&[], None), (&[1], Some(DataLoss::UnprovenTail)), (&[2], Some(DataLoss::Vote))];
+        for client in [Client::Openraft, Client::RaftRs] {
+            for (record, loss) in records {
+                let mut log = unmarked(&SimFs::new(1), record);
+                let before = Loss::of(&log);
+                prepare_log(&mut log, client);
+                assert_eq!((log.data_loss(), Loss::of(&log)), (loss, before));
+                accept_lost_vote(&mut log).unwrap();
+                prepare_log(&mut log, client);
+                assert_eq!(client_of(&log), Some(client));
+                log.write(&begin_batch(&log)).unwrap();
+                assert_eq!((client_of(&log), Loss::of(&log)), (Some(client), Loss::Tail));
+                log.write(&finish_batch(&log)).unwrap();
+                assert_eq!((client_of(&log), Loss::of(&log)), (Some(client), Loss::None));
+            }
+        }
+    }
+
+    #[test]
+    fn a_log_without_room_for_the_mark_gets_it_at_a_later_start() {
+        let disk = SimFs::new(1);
+        let mut log = unmarked(&disk, &[]);
+        disk.set_capacity(Some(0));
+        while log.append_commands(1, [vec![0; 1000]]).is_ok() {}
+        while log.save_meta(1, Class::Ordered, b"own").is_ok() {}
+        prepare_log(&mut log, Client::RaftRs);
+        assert_eq!(client_of(&log), None);
+        disk.set_capacity(None);
+        log.close().unwrap();
+        let (mut log, _) = Log::open_on(Arc::new(disk), options()).unwrap();
+        prepare_log(&mut log, Client::RaftRs);
+        assert_eq!(client_of(&log), Some(Client::RaftRs));
     }
 }

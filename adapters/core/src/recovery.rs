@@ -29,13 +29,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Batch, Class, Log};
+use hardlog::{Batch, Class, Log, inspect::Client};
 
 use crate::loss::Loss;
 pub use crate::loss::RECOVERY_SLOT;
-
-/// The value of [`RECOVERY_SLOT`] if the end of the log may be lost.
-pub(crate) const TAIL_LOST: &[u8] = &[1];
 
 /// How long a recovering node waits for an absent voter by default.
 pub const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -46,31 +43,31 @@ pub fn is_needed(log: &Log) -> bool {
     Loss::of(log) != Loss::None
 }
 
-/// The batch that creates [`RECOVERY_SLOT`], or `None` if the log has that slot.
-#[must_use]
-pub(crate) fn reserve_batch(log: &Log) -> Option<Batch> {
-    let mut batch = Batch::new();
-    // DURABILITY: needs no sync. The sync of the node's next vote includes it.
-    batch.save_meta(RECOVERY_SLOT, Class::Ordered, Vec::new());
-    log.meta(RECOVERY_SLOT).is_none().then_some(batch)
-}
-
 /// The batch that records the start of a recovery. The log must have lost no vote.
 #[must_use]
-pub fn begin_batch() -> Batch {
-    let mut batch = Batch::new();
+pub fn begin_batch(log: &Log) -> Batch {
     // DURABILITY: needs no sync. A later trim cannot become durable without this batch.
-    batch.save_meta(RECOVERY_SLOT, Class::Ordered, TAIL_LOST);
-    batch
+    record_batch(log, true)
 }
 
 /// The batch that ends a recovery and clears `maybe_lost`.
 #[must_use]
-pub fn finish_batch() -> Batch {
-    let mut batch = Batch::new();
+pub fn finish_batch(log: &Log) -> Batch {
     // DURABILITY: needs no sync. It cannot outlive the earlier entries that justify it, and the
     // sync of the node's next vote makes those entries durable before the vote counts.
-    batch.save_meta(RECOVERY_SLOT, Class::Ordered, Vec::new()).acknowledge_loss();
+    let mut batch = record_batch(log, false);
+    batch.acknowledge_loss();
+    batch
+}
+
+/// The batch that sets the flag in [`RECOVERY_SLOT`], and keeps the adapter's mark if there is one.
+fn record_batch(log: &Log, is_recovering: bool) -> Batch {
+    let value = match Client::of(|key| log.meta(key)) {
+        Some(client) => client.mark(is_recovering),
+        None => Vec::from_iter(is_recovering.then_some(1)),
+    };
+    let mut batch = Batch::new();
+    batch.save_meta(RECOVERY_SLOT, Class::Ordered, value);
     batch
 }
 

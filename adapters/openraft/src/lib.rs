@@ -94,7 +94,7 @@
 //! | the whole entry | the payload, encoded with a [`Codec`] |
 //! | vote | metadata slot 1, `Class::Promise`; at most 4096 bytes |
 //! | committed id | metadata slot 2, `Class::Ordered` |
-//! | recovery in progress | metadata slot [`RECOVERY_SLOT`], `Class::Ordered` |
+//! | the adapter's name, and a recovery in progress | metadata slot [`RECOVERY_SLOT`], `Class::Ordered` |
 //! | last purged id | the id before the first entry |
 //! | snapshot | a file in the snapshot store, with at most 64 KiB of metadata |
 //!

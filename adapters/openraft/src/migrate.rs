@@ -8,7 +8,7 @@ mod methods;
 
 use std::{cmp::Ordering, ops::Range};
 
-use hardlog::{Batch, Class, Entry, EntryId, Index, Log};
+use hardlog::{Batch, Class, Entry, EntryId, Index, Log, inspect::Client};
 use hardlog_adapter_core::migration::{LogCopy, Migration, MigrationError, StoreState};
 
 pub(crate) use self::methods::migration_methods;
@@ -70,6 +70,7 @@ impl<'a> Copier<'a> {
             batch.save_meta(VOTE, Class::Promise, vote.clone());
         }
         batch.save_meta(COMMITTED, Class::Ordered, codec::encode_id(state.committed));
+        batch.save_meta(Client::SLOT, Class::Ordered, Client::Openraft.mark(false));
         copy.log().write(&batch)?;
         Ok(Some(Self { copy, state, chunk: Vec::new(), chunk_len: 0 }))
     }

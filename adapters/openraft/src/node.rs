@@ -102,7 +102,7 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
         backend.check_loss()?;
         let mut rule = None;
         if backend.needs_recovery() {
-            backend.write_with(|_, log| log.write(&recovery::begin_batch())).await?;
+            backend.write_with(|_, log| log.write(&recovery::begin_batch(log))).await?;
             rule = Some(Recovery::new(id.clone(), MISSED_PROBES_MAX));
         }
         Ok(Self {
@@ -192,7 +192,8 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
         if !self.accepts(&last) {
             return false;
         }
-        if let Err(error) = self.backend.write(recovery::finish_batch()).await {
+        let finished = self.backend.write_with(|_, log| log.write(&recovery::finish_batch(log)));
+        if let Err(error) = finished.await {
             tracing::warn!(node = ?self.id, %error, "cannot clear maybe_lost; retrying");
             return false;
         }

@@ -11,6 +11,7 @@ use std::{
 
 use hardlog::{
     Batch, Class, EntryId, HardState, Index, Log, Options, RecoveryReport, SnapshotMark,
+    inspect::Client,
 };
 use hardlog_adapter_core::migration::{MigrateOnce, Migration, MigrationError, OldLog, StoreState};
 use tikv_raft::{
@@ -185,6 +186,7 @@ pub fn copy_log<S: Storage>(
     }
     let mut batch = Batch::new();
     batch.save_hard_state(state.hard_state);
+    batch.save_meta(Client::SLOT, Class::Ordered, Client::RaftRs.mark(false));
     if state.members != ConfState::default() {
         let members = convert::encode_membership(source.applied, &state.members);
         batch.save_meta(CONF_STATE_SLOT, Class::Ordered, members);

@@ -135,7 +135,7 @@ impl Node {
         };
         let log = node.raw.mut_store().log_mut();
         if recovery::is_needed(log) {
-            log.write(&recovery::begin_batch()).map_err(Error::Log)?;
+            log.write(&recovery::begin_batch(log)).map_err(Error::Log)?;
             node.recovering = Some(Recovering {
                 rule: Recovery::new(config.id, 2 * config.max_election_tick() as u64),
                 start_term: log.hard_state().term,
@@ -381,7 +381,7 @@ impl Node {
         if !recovering.accepts(Position { term: last.term, index: last.index }) {
             return;
         }
-        match log.write(&recovery::finish_batch()) {
+        match log.write(&recovery::finish_batch(log)) {
             Ok(_) => {
                 tracing::info!(node, "the log has caught up; voting normally again");
                 self.recovering = None;

@@ -11,7 +11,7 @@
 //! INVARIANT: the commit index is at least the last compacted index and the index of the marked
 //! snapshot. raft-rs cannot start otherwise.
 
-use hardlog::{Index, Log, Ticket, types::FaultyEntry};
+use hardlog::{Index, Log, Ticket, inspect::Client, types::FaultyEntry};
 use hardlog_adapter_core::{loss::Loss, open::prepare_log};
 use tikv_raft::{
     GetEntriesContext, RaftState, Storage,
@@ -59,7 +59,7 @@ impl LogStorage {
         let mut storage = Self { log, view, sync_ticket, is_starting: true, has_node: false };
         storage.restore_membership()?;
         storage.restore_commit()?;
-        prepare_log(&mut storage.log);
+        prepare_log(&mut storage.log, Client::RaftRs);
         Ok(storage)
     }
 

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use hardlog::{
     Batch, Class, EntryId, HardState, Index, Log, SnapshotMark, Ticket, error::InvalidBatch,
-    types::META_SLOTS_MAX,
+    inspect::Client, types::META_SLOTS_MAX,
 };
 use tikv_raft::{
     LightReady, Ready,
@@ -112,7 +112,7 @@ impl LogStorage {
         batch
             .reset(start.index + 1, Some(start))
             .save_hard_state(HardState { term: start.term, vote: None, commit: start.index })
-            .save_meta(RECOVERY_SLOT, Class::Ordered, Vec::new())
+            .save_meta(RECOVERY_SLOT, Class::Ordered, Client::RaftRs.mark(false))
             .save_meta(
                 CONF_STATE_SLOT,
                 Class::Ordered,

@@ -20,7 +20,8 @@ use crate::{
         hard_state::GroupHardState,
         state::LogState,
     },
-    entry::{EntryId, Index},
+    entry::{EntryId, Index, LogId},
+    envelope::Codec,
     error::{Evidence, Reason},
     fs::overlay::RootFiles,
     hard_state::data_loss::DataLoss,
@@ -130,9 +131,9 @@ impl HiddenHardState {
 
 impl AssessedLog {
     /// Returns a log about which nothing is known yet.
-    pub(super) fn unknown(number: GroupNumber) -> Box<Self> {
-        let initial = LogState::new(1);
-        Box::new(Self { number, ledger: Ledger::unknown(), initial, ..Self::default() })
+    pub(super) fn unknown(number: GroupNumber, codec: &Codec, store_id: LogId) -> Box<Self> {
+        let ledger = Ledger::unknown().with_codec(codec, store_id.of_group(number));
+        Box::new(Self { number, ledger, initial: LogState::new(1), ..Self::default() })
     }
 
     /// Returns whether a record gives the first index, which is otherwise only inferred.

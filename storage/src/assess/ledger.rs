@@ -38,7 +38,9 @@ use crate::{
         slots::Slots,
         state::LogState,
     },
+    entry::LogId,
     entry::{EntryId, Index, Term},
+    envelope::Codec,
     layout::SegmentId,
 };
 
@@ -85,12 +87,20 @@ pub(crate) struct Ledger {
     /// The number of ranges that [`Self::summarize`] last left.
     summarized_len: usize,
     trimmed: trimmed::TrimmedEntries,
+    /// The codec and the id with which the slots are decoded.
+    codec: Codec,
+    log_id: LogId,
 }
 
 impl Ledger {
     /// Returns a ledger whose first index is not known yet.
     pub(crate) fn unknown() -> Self {
         Self { start_unknown: true, ..Self::default() }
+    }
+
+    /// Lets the ledger decode the slots of the log with this id.
+    pub(crate) fn with_codec(self, codec: &Codec, log_id: LogId) -> Self {
+        Self { codec: codec.clone(), log_id, ..self }
     }
 
     /// Makes this an empty log that starts at `first` and may have lost any number of entries. Used

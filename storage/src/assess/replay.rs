@@ -43,7 +43,7 @@ pub(super) fn replay(
     progress: &mut dyn FnMut(SegmentId, u64),
 ) {
     let Chain { older, newest, records, scan } = chain;
-    store.logs.insert(0, AssessedLog::unknown(0));
+    store.logs.insert(0, AssessedLog::unknown(0, &store.codec, store.log_id));
     let mut before = Predecessors::default();
     with_prefetch(request, &older, |reader| {
         for segment in &older {
@@ -333,7 +333,8 @@ impl<'a> SegmentReplay<'a> {
         }
         for (number, loss) in self.segment.indexed_losses.iter().flatten() {
             if loss.entries().next().is_some() && !self.store.logs.contains_key(number) {
-                self.store.logs.insert(*number, AssessedLog::unknown(*number));
+                let log = AssessedLog::unknown(*number, &self.store.codec, self.store.log_id);
+                self.store.logs.insert(*number, log);
                 self.created_in_gap.insert(*number);
             }
             if let Some(log) = self.store.logs.get_mut(number) {
@@ -366,7 +367,8 @@ impl<'a> SegmentReplay<'a> {
     }
 
     fn log(&mut self, number: GroupNumber) -> &mut AssessedLog {
-        self.store.logs.entry(number).or_insert_with(|| AssessedLog::unknown(number))
+        let Assessment { logs, codec, log_id, .. } = &mut *self.store;
+        logs.entry(number).or_insert_with(|| AssessedLog::unknown(number, codec, *log_id))
     }
 
     fn report(&mut self, defect: Defect) {

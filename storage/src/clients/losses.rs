@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::is_raft_node;
+use super::{Client, is_raft_node};
 use crate::{
     batch::{Batch, Class, state::LogState},
     entry::LogId,
@@ -19,7 +19,8 @@ use crate::{
 };
 
 /// The `Ordered` slot in which the openraft and raft-rs adapters record what a node may have lost.
-/// It is empty for nothing, and otherwise holds [`TAIL_IN_DOUBT`] or [`VOTE_IN_DOUBT`].
+/// It holds their [mark](Client::SLOT). In an unmarked log it is empty for nothing, and otherwise
+/// holds [`TAIL_IN_DOUBT`] or [`VOTE_IN_DOUBT`].
 pub(crate) const RECOVERY_SLOT: u64 = u64::MAX;
 /// The value of [`RECOVERY_SLOT`] if entries may be lost, but no vote.
 const TAIL_IN_DOUBT: &[u8] = &[1];
@@ -44,7 +45,14 @@ impl DataLoss {
         ordered: impl Fn(u64) -> Option<V>,
         promise: impl Fn(u64) -> Option<V>,
     ) -> Option<Self> {
-        let of_adapter = match ordered(RECOVERY_SLOT).as_ref().map(V::as_ref) {
+        let record = ordered(RECOVERY_SLOT);
+        let record = record.as_ref().map(V::as_ref);
+        if Client::of(|key| record.filter(|_| key == RECOVERY_SLOT)).is_some() {
+            return record.filter(|it| it.starts_with(TAIL_IN_DOUBT)).map(|_| Self::UnprovenTail);
+        }
+        // An earlier release may have written an unmarked log. What could be its record counts,
+        // whoever wrote it, because a missed loss is worse than a false one.
+        let of_adapter = match record {
             Some(VOTE_IN_DOUBT) => Some(Self::Vote),
             Some(TAIL_IN_DOUBT) => Some(Self::UnprovenTail),
             _ => None,
@@ -96,6 +104,18 @@ mod tests {
         assert_eq!(in_slots(&[(RECOVERY_SLOT, &[])], &[]), None);
         assert_eq!(in_slots(&[(RECOVERY_SLOT, &[1])], &[]), Some(UnprovenTail));
         assert_eq!(in_slots(&[(RECOVERY_SLOT, &[2])], &[]), Some(Vote));
+    }
+
+    #[test]
+    fn in_an_adapters_log_only_its_own_slot_counts() {
+        for client in [Client::Openraft, Client::RaftRs] {
+            for (is_recovering, loss) in [(false, None), (true, Some(UnprovenTail))] {
+                let mark = client.mark(is_recovering);
+                let ordered: [(u64, &[u8]); 3] =
+                    [(NODE_SLOT, &[1; 17]), (FIRST_MEMBERS_SLOT, b"own"), (RECOVERY_SLOT, &mark)];
+                assert_eq!(in_slots(&ordered, &[(ABSTAIN_SLOT, &[2])]), loss);
+            }
+        }
     }
 
     #[test]

@@ -8,24 +8,33 @@
 //! A damaged log proves less, because a gap may have held the batch that replaced earlier entries.
 //! If either log is damaged, only different payloads under the same id count as a violation.
 //!
+//! Entries without terms have the same id whatever leader wrote them, so only their payloads are
+//! compared, and a difference is judged by the commit indexes.
+//!
 //! One thread per replica reads a [`LiveEntries`]. The bytes of the plaintexts are compared, so the
 //! replicas may have different modes and keys. The recorded length and CRC of a damaged payload can
 //! show that it was different, but never that it was the same. The nodes of the openraft adapter
-//! each encode an entry themselves, so only their ids are compared.
+//! each encode an entry themselves, so between two logs with its mark only the ids can conflict.
+//!
+//! INVARIANT: nothing is called identical unless its bytes were compared, and whatever the
+//! comparison cannot decide is a [`Doubt`].
 //!
 //! INVARIANT: memory use is one `LiveEntries` and four chunks of entries per replica.
 
+mod compare;
+mod snapshots;
+
 use std::{
-    collections::BTreeMap,
     iter::{Flatten, Peekable},
     ops::ControlFlow,
     sync::mpsc::{self, SyncSender, sync_channel},
     thread,
 };
 
+use self::compare::Comparison;
+pub use self::snapshots::SnapshotComparison;
 use crate::{
-    assess::finding::{Code, Finding, Severity},
-    clients::openraft::OpenraftSlots,
+    assess::finding::Finding,
     entry::{EntryId, Index},
     envelope::MasterKey,
     error::{Error, Result},
@@ -34,7 +43,7 @@ use crate::{
         live_entries::{LiveEntries, LiveItem, Plaintext},
         report::{Outcome, VerifyReport},
     },
-    snapshot::continuity::{KnownId, Tags},
+    snapshot::continuity::KnownId,
 };
 
 /// The maximum number of replicas in one comparison.
@@ -54,13 +63,17 @@ pub struct Replica {
     pub span: Option<(Index, Index)>,
     /// The number of its entries that could not be read.
     pub missing: u64,
+    /// Its commit index, wherever its client stores that. It is 0 if none is known.
+    pub commit: Index,
+    /// The index of its marked snapshot, if a comparison found that file corrupt.
+    pub corrupt_snapshot: Option<Index>,
 }
 
 impl Replica {
-    /// Returns the result of its quick verification and of reading its entries.
+    /// Returns the result of its quick verification and of reading its entries and snapshots.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
-        with_damage(self.report.outcome(), self.missing > 0)
+        with_damage(self.report.outcome(), self.missing > 0 || self.corrupt_snapshot.is_some())
     }
 }
 
@@ -83,6 +96,19 @@ pub struct Difference {
     pub committed: bool,
     /// The Raft property that the difference violates, if any.
     pub breaks: Option<Conflict>,
+    /// What the difference means, in words.
+    pub meaning: String,
+}
+
+/// Something that the comparison cannot decide. Replicas are given by their position in the input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// Nothing that these replicas hold could be compared, not even through other replicas.
+    Unrelated(usize, usize),
+    /// The last entries that they share differ, and neither terms nor commit indexes tell why.
+    Tails(usize, usize),
+    /// The snapshots of this entry differ. An application may encode one state in several ways.
+    Snapshots(Index),
 }
 
 /// A violation of a Raft safety property, with the index at which it was found.
@@ -106,11 +132,17 @@ pub enum Conflict {
 pub struct DiffReport {
     /// The replicas, in the order given.
     pub replicas: Vec<Replica>,
-    /// The first and last index of the range on which the replicas agree. It ends before the first
-    /// entry that differs or cannot be read. `None` if it is empty, or the logs do not overlap.
+    /// The first and last index of the entries that all replicas hold, up to the first one whose ids
+    /// or payloads differ, or that cannot be read. `None` if there is no such entry.
     pub common: Option<(Index, Index)>,
-    /// The number of indexes that at least two replicas hold.
+    /// The number of indexes at which two replicas could be compared, by a payload or by a term.
     pub compared: u64,
+    /// The number of entries of the openraft adapter that have the same id, but different payloads.
+    pub encoded_differently: u64,
+    /// One item for each entry of which a replica has marked a snapshot, or several keep one.
+    pub snapshots: Vec<SnapshotComparison>,
+    /// What remains undecided.
+    pub doubts: Vec<Doubt>,
     /// One item for each pair of replicas that differ.
     pub differences: Vec<Difference>,
     /// The differences, as findings.
@@ -124,10 +156,12 @@ impl DiffReport {
         self.differences.iter().all(|difference| difference.breaks.is_none())
     }
 
-    /// Returns the overall result, which also reflects damage to individual replicas.
+    /// Returns the overall result, which also reflects damage to individual replicas. A doubt counts
+    /// as a warning.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         let outcomes = self.replicas.iter().map(Replica::outcome);
+        let outcomes = outcomes.chain(self.doubts.first().map(|_| Outcome::Heals));
         let worst = outcomes.max_by_key(|outcome| outcome.code()).unwrap_or(Outcome::Clean);
         with_damage(worst, !self.is_consistent())
     }
@@ -160,8 +194,10 @@ pub fn diff(all: &[&dyn Fs], group: Option<u64>, keys: &[MasterKey]) -> Result<D
             let unreadable = reader.join().unwrap_or_else(|e| std::panic::resume_unwind(e))?;
             comparison.add_unreadable(at, &unreadable);
         }
-        Ok(comparison.report())
-    })
+        Ok::<_, Error>(())
+    })?;
+    comparison.add_snapshots(snapshots::compare(all, &windows)?);
+    Ok(comparison.report())
 }
 
 /// The parts of an entry that are compared.
@@ -203,21 +239,18 @@ fn read(
         Some((_, end)) if *end + 1 == first => *end = last,
         _ => unreadable.push((first, last)),
     };
-    let summary = &window.report().summary;
-    let slots = OpenraftSlots::detect(summary.hard_state, |key| summary.slot_with_class(key));
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             LiveItem::Entry(entry) => {
                 if !entry.sound {
                     add_unreadable((entry.id.index, entry.id.index));
                 }
-                let mut compared = ComparedEntry::without_payload(KnownId::Stored(entry.id));
-                if !slots.is_some_and(|slots| slots.id_decides(entry.id)) {
-                    compared.recorded = entry.plaintext;
-                    compared.payload = entry.sound.then(|| entry.payload.into());
-                    chunk_bytes += entry.payload.len();
-                }
-                chunk.push(compared);
+                chunk_bytes += entry.payload.len();
+                chunk.push(ComparedEntry {
+                    known: KnownId::Stored(entry.id),
+                    recorded: entry.plaintext,
+                    payload: entry.sound.then(|| entry.payload.into()),
+                });
             }
             LiveItem::Missing(range, _) => add_unreadable(range),
         }
@@ -236,140 +269,3 @@ fn read(
 
 /// The entries of one replica, as received from its reader thread.
 type EntryStream = Peekable<Flatten<mpsc::IntoIter<Vec<ComparedEntry>>>>;
-
-struct Comparison {
-    replicas: Vec<Replica>,
-    tags: Tags,
-    /// For each replica, whether it is undamaged.
-    undamaged: Vec<bool>,
-    /// For each replica, the ids known without a payload: `prev` and the snapshot mark.
-    ids_only: Vec<BTreeMap<Index, ComparedEntry>>,
-    differences: BTreeMap<(usize, usize), Difference>,
-    compared: u64,
-    /// The lowest index that at least two replicas hold.
-    lowest: Option<Index>,
-    /// The start of the first unreadable range that does not end before `lowest`.
-    first_unreadable: Option<Index>,
-}
-
-impl Comparison {
-    fn new(windows: &[LiveEntries]) -> Self {
-        let replica = |window: &LiveEntries| Replica {
-            report: window.report().clone(),
-            span: window.span(),
-            missing: 0,
-        };
-        let ids_only = windows.iter().map(|window| {
-            let summary = &window.report().summary;
-            let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
-            let entries = known.map(|id| ComparedEntry::without_payload(KnownId::Covered(id)));
-            entries.map(|entry| (entry.index(), entry)).collect()
-        });
-        let outcomes = windows.iter().map(|window| window.report().outcome());
-        let has_leaders = windows.iter().any(|it| it.report().summary.tags() == Tags::Leaders);
-        Self {
-            replicas: windows.iter().map(replica).collect(),
-            tags: if has_leaders { Tags::Leaders } else { Tags::Unknown },
-            undamaged: outcomes.map(|outcome| outcome.code() <= Outcome::Heals.code()).collect(),
-            ids_only: ids_only.collect(),
-            differences: BTreeMap::new(),
-            compared: 0,
-            lowest: None,
-            first_unreadable: None,
-        }
-    }
-
-    fn run(&mut self, streams: &mut [EntryStream]) {
-        let mut previous = None;
-        loop {
-            let fronts = streams.iter_mut().filter_map(|stream| Some(stream.peek()?.index()));
-            let known = self.ids_only.iter().filter_map(|ids| ids.keys().next().copied());
-            let Some(index) = fronts.chain(known).min() else { return };
-            debug_assert!(previous < Some(index), "index {index} is compared after {previous:?}");
-            previous = Some(index);
-            let mut row = Vec::with_capacity(streams.len());
-            for (b, stream) in streams.iter_mut().enumerate() {
-                let known = self.ids_only[b].remove(&index);
-                let entry = stream.next_if(|entry| entry.index() == index).or(known);
-                let Some(right) = entry else { continue };
-                for (a, left) in &row {
-                    self.pair((*a, b), left, &right);
-                }
-                row.push((b, right));
-            }
-            if row.len() > 1 {
-                self.compared += 1;
-                self.lowest.get_or_insert(index);
-            }
-        }
-    }
-
-    /// Compares the entries that two replicas hold at one index, and records any difference.
-    fn pair(&mut self, replicas: (usize, usize), left: &ComparedEntry, right: &ComparedEntry) {
-        let index = left.index();
-        let same_id = self.tags.is_same_entry(left.known, right.known);
-        let are_undamaged = self.undamaged[replicas.0] && self.undamaged[replicas.1];
-        if same_id && !left.has_other_payload(right) {
-            if are_undamaged && let Some(difference) = self.differences.get_mut(&replicas) {
-                difference.breaks.get_or_insert(Conflict::Behind(index));
-            }
-            return;
-        }
-        let commit = |at: usize| self.replicas[at].report.summary.hard_state.commit;
-        // Commit index 0 shows no entry.
-        let committed = are_undamaged && index.max(1) <= commit(replicas.0).min(commit(replicas.1));
-        let difference = self.differences.entry(replicas).or_insert(Difference {
-            replicas,
-            index,
-            ids: (left.known.id(), right.known.id()),
-            last: index,
-            committed,
-            breaks: None,
-        });
-        difference.last = index;
-        if same_id {
-            difference.breaks.get_or_insert(Conflict::Bytes(index));
-        } else if committed {
-            difference.breaks.get_or_insert(Conflict::Committed(index));
-        }
-    }
-
-    fn add_unreadable(&mut self, replica: usize, ranges: &Unreadable) {
-        self.replicas[replica].missing = ranges.iter().map(|(first, last)| last - first + 1).sum();
-        let shared = ranges.iter().filter(|(_, last)| Some(*last) >= self.lowest);
-        self.first_unreadable = shared.map(|(first, _)| *first).chain(self.first_unreadable).min();
-    }
-
-    fn report(self) -> DiffReport {
-        let findings = self.differences.values().map(|it| self.finding(it)).collect();
-        let Self { replicas, differences, compared, lowest, first_unreadable, .. } = self;
-        let differences: Vec<Difference> = differences.into_values().collect();
-        // The common range ends with the shortest log, or before the first entry that may differ.
-        let mut end =
-            replicas.iter().filter_map(|replica| replica.span).map(|(_, last)| last).min();
-        for index in differences.iter().map(|it| it.index).chain(first_unreadable) {
-            end = end.min(index.checked_sub(1));
-        }
-        let common = lowest.zip(end).filter(|(first, last)| first <= last);
-        DiffReport { replicas, common, compared, differences, findings }
-    }
-
-    /// Converts a difference into a finding on the second replica of the pair.
-    fn finding(&self, difference: &Difference) -> Finding {
-        let (a, b) = difference.replicas;
-        let (left, right) = difference.ids;
-        let code = if difference.committed { Code::W601 } else { Code::W602 };
-        let severity = if difference.breaks.is_some() { Severity::Error } else { Severity::Note };
-        let path = |at: usize| &self.replicas[at].report.path;
-        let term_in = |id: EntryId, at| format!("term {} in {}", id.term, path(at).display());
-        let terms = format!("{}, {}", term_in(left, a), term_in(right, b));
-        let harmless = match self.undamaged[a] && self.undamaged[b] {
-            true => "not committed by both, so the next leader will resolve it",
-            false => "one log is damaged, which may hide what replaced these entries",
-        };
-        let detail = difference.breaks.map(|broken| format!("{terms}; {broken}"));
-        let detail = detail.unwrap_or_else(|| format!("{terms}: {harmless}"));
-        Finding::new(code, severity, path(b), detail)
-            .entries(Some((difference.index, difference.last)), Some(right.term))
-    }
-}

@@ -38,10 +38,11 @@ use crate::{
     fs::Fs,
     group::index::{IndexRow, load::read_rows},
     inspect::{
-        report::VerifyReport,
+        report::{SnapshotReport, VerifyReport},
         verify::{Verified, VerifyOptions, verify_for_reading},
     },
     layout::SegmentId,
+    snapshot::SnapshotReader,
 };
 
 /// A live entry: one that has been neither truncated nor trimmed.
@@ -194,6 +195,23 @@ impl LiveEntries {
     #[must_use]
     pub fn span(&self) -> Option<(Index, Index)> {
         self.span
+    }
+
+    /// Returns the marked snapshot and the older ones, if their headers and trailers are intact.
+    pub(super) fn kept_snapshots(&self) -> impl Iterator<Item = &SnapshotReport> {
+        let marked = self.report.summary.mark.map(|mark| mark.id.index);
+        let files = self.report.snapshots_of(self.group);
+        files.filter(move |file| file.sound && (file.marked || Some(file.id.index) < marked))
+    }
+
+    pub(super) fn open_snapshot(
+        &self,
+        fs: &dyn Fs,
+        file: &SnapshotReport,
+    ) -> Result<SnapshotReader> {
+        let log_id = self.report.summary.log_id.unwrap_or_default();
+        let mut reader = SnapshotReader::open(fs, log_id, &file.name)?;
+        reader.unlock(&self.codec).map(|()| reader)
     }
 
     /// Calls `each` for the live entries in `indexes`, in order, until it breaks.

@@ -46,6 +46,8 @@ mod summarize;
 mod tests;
 mod verify;
 
+#[doc(hidden)]
+pub use self::diff::{Doubt, SnapshotComparison};
 #[cfg(feature = "tools")]
 pub(crate) use self::verify::{Verified, verify_for_reading};
 pub use self::{
@@ -61,4 +63,6 @@ pub use crate::assess::{
     contents::Contents,
     finding::{Code, Finding, ReadFailure, Severity},
 };
+#[doc(hidden)]
+pub use crate::clients::Client;
 pub use crate::directory::{Inventory, list_files};

@@ -12,7 +12,7 @@ use crate::{
         group::HiddenHardState,
     },
     batch::{Class, SnapshotMark, groups::GroupNumber},
-    clients::is_raft_node,
+    clients::{Client, is_raft_node},
     entry::{EntryId, Index, LogId},
     envelope::{KeyId, Mode},
     fs::LockState,
@@ -68,6 +68,10 @@ impl Summary {
         self.tags().is_same_entry(KnownId::Covered(snapshot), KnownId::in_log(own, first))
     }
 
+    pub(super) fn client(&self) -> Option<Client> {
+        Client::of(|key| self.slot(key))
+    }
+
     pub(super) fn is_raft_node(&self) -> bool {
         is_raft_node(|key| self.slot_of(key, Class::Ordered))
     }
@@ -81,7 +85,7 @@ impl Summary {
     }
 
     pub(super) fn tags(&self) -> Tags {
-        Tags::of(self.hard_state, |key| Some(self.meta.iter().find(|slot| slot.0 == key)?.1))
+        Tags::of(self.client())
     }
 
     /// Returns what [`Log::data_loss`](crate::Log::data_loss) will be after the next open. A loss

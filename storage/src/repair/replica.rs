@@ -11,8 +11,8 @@
 //!
 //! An application without terms stores every entry with term 0, and keeps the real term in the
 //! payload. Equal ids then prove nothing. Both logs hold an entry only if its payloads are equal, or
-//! by the evidence in [`termless`](super::termless), and no unconfirmed entry is copied. With the
-//! openraft adapter, different payloads prove nothing, and the ids decide.
+//! by the evidence in [`termless`](super::termless), and no unconfirmed entry is copied. In logs that
+//! the openraft adapter has marked, different payloads prove nothing, and the ids decide.
 //!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
@@ -28,6 +28,7 @@ use crate::{
         entries::Fingerprint,
         ledger::{EntryStatus, Ledger},
     },
+    clients::openraft::OpenraftSlots,
     entry::{EntryId, Index},
     envelope::Mode,
     error::Result,
@@ -276,9 +277,10 @@ impl LogPair<'_> {
     /// Returns whether the two logs may store the entry `id` with different bytes.
     fn id_decides(self, id: EntryId) -> bool {
         let slots = |it: LogSource<'_>| it.log.openraft_slots(&it.store.codec, it.store.log_id);
-        // The damage may include either slot, so only the replica must have both.
-        let is_same_kind = slots(self.local).is_some() || self.local.log.hidden.vote;
-        is_same_kind && slots(self.replica).is_some_and(|slots| slots.id_decides(id))
+        let ours = self.local.log;
+        let may_have_lost_mark = ours.slots_doubtful && ours.ledger.client().is_none();
+        let is_same_kind = slots(self.local).is_some() || may_have_lost_mark;
+        is_same_kind && OpenraftSlots::id_decides(slots(self.replica), id)
     }
 }
 

@@ -12,10 +12,9 @@
 use std::ops::Range;
 
 use crate::{
-    batch::{Class, SnapshotMark},
-    clients::{is_raft_rs, openraft::OpenraftSlots},
+    batch::SnapshotMark,
+    clients::Client,
     entry::{EntryId, Index},
-    hard_state::HardState,
 };
 
 /// An entry's id, and where it was read.
@@ -64,14 +63,11 @@ pub(crate) enum Continuation {
 }
 
 impl Tags {
-    /// `class_of` returns the class of a slot, which needs no key in an encrypted log.
-    pub(crate) fn of(hard_state: HardState, class_of: impl Fn(u64) -> Option<Class>) -> Self {
-        if OpenraftSlots::has_vote(hard_state, &class_of) {
-            Self::Leaders
-        } else if is_raft_rs(hard_state, class_of) {
-            Self::Kinds
-        } else {
-            Self::Unknown
+    pub(crate) const fn of(client: Option<Client>) -> Self {
+        match client {
+            Some(Client::Openraft) => Self::Leaders,
+            Some(Client::RaftRs) => Self::Kinds,
+            Some(Client::Companion) | None => Self::Unknown,
         }
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use hardlog::{
     Batch, Class, Entry, EntryId, Groups, HardState, Log, Options,
     fs::sim::{Rng, SimFs},
+    inspect::Client,
     internal::OpenraftSlots,
 };
 use hardlog_effort::payloads::Payloads;
@@ -168,6 +169,9 @@ impl Member {
     fn save(&mut self, slot: u64, class: Class, words: &[u64]) {
         let value: Vec<_> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
         let mut batch = Batch::new();
+        if self.model.style == Style::Slots {
+            batch.save_meta(Client::SLOT, Class::Ordered, Client::Openraft.mark(false));
+        }
         match self.model.style {
             Style::HardState => batch.save_hard_state(self.model.hard_state),
             style @ (Style::Slots | Style::Termless) => {

@@ -1,4 +1,4 @@
-//! `diff`: compares the logs of several replicas entry by entry.
+//! `diff`: compares the entries and the snapshots of several replicas.
 
 use std::{
     io,
@@ -8,6 +8,7 @@ use std::{
 use hardlog::{
     MasterKey,
     fs::Fs,
+    inspect::{Doubt, SnapshotComparison},
     internal::{self, Conflict, DiffReport, Difference, Replica},
 };
 use serde::Serialize;
@@ -51,6 +52,9 @@ struct Comparison {
     verdict: &'static str,
     common: Option<(u64, u64)>,
     compared: u64,
+    encoded_differently: u64,
+    snapshots: Vec<Value>,
+    doubts: Vec<String>,
     replicas: Rows,
     differences: Rows,
     findings: Rows,
@@ -77,9 +81,12 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let mut comparison = Comparison {
         schema: "wal-tool.diff/1",
         exit: code,
-        verdict: if report.is_consistent() { "consistent" } else { "inconsistent" },
+        verdict: verdict(&report).1,
         common: report.common,
         compared: report.compared,
+        encoded_differently: report.encoded_differently,
+        snapshots: report.snapshots.iter().map(|it| snapshot(it, &args.dirs)).collect(),
+        doubts: report.doubts.iter().map(|it| doubt(*it, &args.dirs)).collect(),
         replicas: replicas(&report, &args.dirs),
         differences: differences.collect(),
         findings: findings(&report, &args.dirs),
@@ -89,6 +96,40 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     comparison.findings.stream("wal-tool.finding/1", out)?;
     out.object(&comparison)?;
     Ok(code)
+}
+
+fn verdict(report: &DiffReport) -> (Style, &'static str) {
+    match (report.is_consistent(), report.doubts.is_empty()) {
+        (false, _) => (Style::Bad, "inconsistent"),
+        (true, false) => (Style::Warn, "inconclusive"),
+        (true, true) => (Style::Good, "consistent"),
+    }
+}
+
+fn snapshot(snapshot: &SnapshotComparison, dirs: &[PathBuf]) -> Value {
+    let paths =
+        |set: &Vec<usize>| Vec::from_iter(set.iter().map(|at| dirs[*at].display().to_string()));
+    let equal: Vec<_> = snapshot.equal.iter().map(paths).collect();
+    json!({ "index": snapshot.index, "equal": equal, "corrupt": paths(&snapshot.corrupt) })
+}
+
+fn doubt(doubt: Doubt, dirs: &[PathBuf]) -> String {
+    let pair = |a: usize, b: usize| names(&[a, b], dirs, " and ");
+    match doubt {
+        Doubt::Unrelated(a, b) => format!(
+            "{} were not compared: they share no entry, term or snapshot; compare their state \
+             machines",
+            pair(a, b)
+        ),
+        Doubt::Tails(a, b) => format!(
+            "{} end with different entries; compare again once a leader has written to both",
+            pair(a, b)
+        ),
+        Doubt::Snapshots(index) => format!(
+            "the snapshots of entry {index} hold different states, unless the application can \
+             encode one state in several ways; compare the state machines"
+        ),
+    }
 }
 
 fn replicas(report: &DiffReport, dirs: &[PathBuf]) -> Rows {
@@ -101,7 +142,7 @@ fn replicas(report: &DiffReport, dirs: &[PathBuf]) -> Rows {
             "indexes": replica.span,
             "term": hs.term,
             "vote": hs.vote,
-            "commit": hs.commit,
+            "commit": replica.commit,
             "behind": lag(replica, report),
             "missing": replica.missing,
         })
@@ -163,7 +204,7 @@ fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
             replica.span.map_or("empty".to_owned(), |(first, last)| number::span(first, last)),
             hs.term.to_string(),
             hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}")),
-            hs.commit.to_string(),
+            replica.commit.to_string(),
             lag(replica, report).to_string(),
             if outcome.code() == 0 { String::new() } else { outcome.name().to_lowercase() },
         ]);
@@ -171,6 +212,15 @@ fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
     table.print(out)?;
     let common = report.common.map_or("none".to_owned(), |(first, last)| number::span(first, last));
     out.line(&format!("  identical in all replicas: {common}"))?;
+    if report.encoded_differently > 0 {
+        let count = number::count_of(report.encoded_differently, "entry", "entries");
+        out.line(&format!(
+            "  the same id but other bytes, as openraft's nodes may encode them: {count}"
+        ))?;
+    }
+    for snapshot in &report.snapshots {
+        print_snapshots(snapshot, dirs, out)?;
+    }
     for difference in &report.differences {
         print_difference(difference, dirs, out)?;
     }
@@ -181,18 +231,42 @@ fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
             name_among(dirs, dir)
         ))?;
     }
-    let (style, word) = match report.is_consistent() {
-        true => (Style::Good, "CONSISTENT"),
-        false => (Style::Bad, "INCONSISTENT"),
-    };
-    let word = out.styled(style, word);
+    for it in &report.doubts {
+        out.paragraph("  ", &format!("? {}", doubt(*it, dirs)))?;
+    }
+    let (style, word) = verdict(report);
+    let word = out.styled(style, &word.to_uppercase());
     let compared = number::count_of(report.compared, "index", "indexes");
     let violates_matching = |broken| matches!(broken, Conflict::Bytes(_) | Conflict::Behind(_));
     let breaks = report.differences.iter().filter_map(|difference| difference.breaks);
-    let matching =
-        if breaks.into_iter().any(violates_matching) { "does not hold" } else { "holds" };
-    out.line(&format!("RESULT  {word}  {compared} compared; Log Matching {matching}"))?;
+    let has_terms = |it: &Replica| it.report.summary.last.is_some_and(|id| id.term > 0);
+    let matching = if breaks.into_iter().any(violates_matching) {
+        "; Log Matching does not hold"
+    } else if report.doubts.is_empty() && report.replicas.iter().all(has_terms) {
+        "; Log Matching holds"
+    } else {
+        ""
+    };
+    out.line(&format!("RESULT  {word}  {compared} compared{matching}"))?;
     next(report, args, out)
+}
+
+fn print_snapshots(
+    snapshot: &SnapshotComparison,
+    dirs: &[PathBuf],
+    out: &mut Out,
+) -> io::Result<()> {
+    let sets: Vec<_> = snapshot.equal.iter().map(|set| names(set, dirs, ", ")).collect();
+    let mut result = match &snapshot.equal[..] {
+        [] => "not compared".to_owned(),
+        [set] if set.len() == 1 => format!("not compared, only {} has one", sets[0]),
+        [_] => format!("identical in {}", sets[0]),
+        _ => format!("payloads differ: {}", sets.join(" ≠ ")),
+    };
+    if !snapshot.corrupt.is_empty() {
+        result = format!("{result}; corrupt in {}", names(&snapshot.corrupt, dirs, ", "));
+    }
+    out.line(&format!("  snapshots of entry {}: {result}", snapshot.index))
 }
 
 fn print_difference(difference: &Difference, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> {
@@ -211,10 +285,7 @@ fn print_difference(difference: &Difference, dirs: &[PathBuf], out: &mut Out) ->
     let (left, right) = (left.term.to_string(), right.term.to_string());
     let index = difference.index;
     out.line(&format!("      entry {index} has term {left} in {a} and term {right} in {b}"))?;
-    match difference.breaks {
-        None => out.line("      not committed on both: the next leader will resolve this"),
-        Some(broken) => out.paragraph("      ", &broken.to_string()),
-    }
+    out.paragraph("      ", &difference.meaning)
 }
 
 fn next(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
@@ -234,6 +305,10 @@ fn next(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+fn names(replicas: &[usize], dirs: &[PathBuf], separator: &str) -> String {
+    Vec::from_iter(replicas.iter().map(|at| name_among(dirs, &dirs[*at]))).join(separator)
 }
 
 /// Returns the name of `dir`, or its path if names repeat, as they do among backups.

@@ -13,15 +13,15 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use hardlog::{Batch, Class, Entry, EntryId, Error as LogError, Index, Log};
+use hardlog::{Batch, Entry, EntryId, Error as LogError, Index, Log};
 use hardlog_adapter_core::{append_any_size, shortage::Wait, space::with_len};
 
 use super::{
-    Backend, COMMITTED,
+    Backend,
     committed::Commit,
     queue::{Callback, payload_len},
 };
-use crate::{codec, error::Error, pool::Pool, runner::Mode};
+use crate::{error::Error, pool::Pool, runner::Mode};
 
 /// The most payload bytes in the queue.
 const QUEUE_LEN_MAX: u64 = 512 << 10;
@@ -184,7 +184,7 @@ impl Backend {
         let next = log.next_log_index();
         let mut batch = Batch::new();
         batch.append(entries.iter().cloned());
-        batch.save_meta(COMMITTED, Class::Ordered, codec::encode_id(commit.0));
+        self.add_commit(&mut batch, log, commit);
         let Err(error) = log.write(&batch) else {
             self.mark_written(commit);
             return Ok(());

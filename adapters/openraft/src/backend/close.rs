@@ -17,7 +17,7 @@ use std::{
 };
 
 use futures_channel::oneshot;
-use hardlog::Log;
+use hardlog::{Log, inspect::Client};
 use hardlog_adapter_core::{open::prepare_log, release::PendingRelease};
 
 use super::{Backend, lock};
@@ -62,7 +62,7 @@ pub(super) enum Closing {
 
 impl OpenLog {
     pub(crate) fn new(mut log: Log, mode: Mode, timer: Timer) -> Self {
-        prepare_log(&mut log);
+        prepare_log(&mut log, Client::Openraft);
         let backend = Arc::new(Backend::new(&log, mode, timer));
         let log = Arc::new(Mutex::new(log));
         *lock(&backend.log) = Some(Arc::clone(&log));

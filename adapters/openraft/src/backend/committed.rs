@@ -10,7 +10,7 @@
 
 use std::{mem, sync::Arc, time::Duration};
 
-use hardlog::{Class, EntryId, Log};
+use hardlog::{Batch, Class, EntryId, Log, inspect::Client};
 
 use super::{Backend, COMMITTED, lock};
 use crate::{codec, error::Error};
@@ -22,12 +22,21 @@ const DELAY: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Commit(pub(super) Option<EntryId>);
 
+impl Commit {
+    /// The binary logarithm of the index, or `None` before entry 1.
+    fn magnitude(self) -> Option<u32> {
+        self.0?.index.checked_ilog2()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct UnwrittenCommit {
     /// The new value of the slot.
     value: Option<Commit>,
     /// Whether a job that will write it is queued.
     is_queued: bool,
+    /// The [`Commit::magnitude`] of the value that was last written.
+    written_magnitude: Option<u32>,
 }
 
 impl Backend {
@@ -93,13 +102,30 @@ impl Backend {
         commit: Option<Commit>,
     ) -> hardlog::Result<()> {
         let Some(commit) = commit else { return Ok(()) };
-        log.save_meta(COMMITTED, Class::Ordered, &codec::encode_id(commit.0))?;
+        let mut batch = Batch::new();
+        self.add_commit(&mut batch, log, commit);
+        log.write(&batch)?;
         self.mark_written(commit);
         Ok(())
     }
 
+    /// Adds `commit` to `batch`, and repeats the adapter's mark each time the index has doubled.
+    ///
+    /// A repair needs the mark to know that the log starts at entry 0, so damage to the first
+    /// batches must not destroy its only copy.
+    pub(super) fn add_commit(&self, batch: &mut Batch, log: &Log, commit: Commit) {
+        batch.save_meta(COMMITTED, Class::Ordered, codec::encode_id(commit.0));
+        if commit.magnitude() > lock(&self.unwritten_commit).written_magnitude
+            && let Some(mark) = log.meta(Client::SLOT)
+        {
+            batch.save_meta(Client::SLOT, Class::Ordered, mark);
+        }
+    }
+
     pub(super) fn mark_written(&self, commit: Commit) {
+        let mut unwritten = lock(&self.unwritten_commit);
+        unwritten.written_magnitude = commit.magnitude();
         // openraft may have saved a newer id meanwhile.
-        lock(&self.unwritten_commit).value.take_if(|newest| *newest == commit);
+        unwritten.value.take_if(|newest| *newest == commit);
     }
 }

@@ -9,7 +9,9 @@ use std::{
     sync::{Arc, MutexGuard},
 };
 
-use hardlog::{Batch, EntryId, SnapshotMark, SnapshotReader, internal::OpenraftSlots, snapshot::SnapshotWriter};
+use hardlog::{
+    Batch, EntryId, SnapshotMark, SnapshotReader, internal::OpenraftSlots, snapshot::SnapshotWriter,
+};
 
 use super::{Backend, OpenLog, lock};
 use crate::{error::Error, pool::Pool};

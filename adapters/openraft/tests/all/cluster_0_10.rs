@@ -26,10 +26,11 @@ use openraft::{
 };
 
 use self::scenarios::Link;
-use crate::{transfers::receive, 
+use crate::{
     app::{Advanced as C, Lines},
     log::{entry, id},
     power::{LARGE_LEN, PowerCut, new_disk, open_logs},
+    transfers::receive,
 };
 
 type Node = v0_10::Node<C, StateMachine<C, Lines, MessagePack>>;

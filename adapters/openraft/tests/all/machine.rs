@@ -21,11 +21,12 @@ use openraft::{
 };
 use openraft09::{RaftSnapshotBuilder as _, storage::RaftStateMachine as _};
 
-use crate::{transfers::receive, 
+use crate::{
     app::{Advanced, Config09, Lines},
     log::{entry, id},
     now,
     power_cuts::open,
+    transfers::receive,
 };
 
 type C = Advanced;
@@ -112,7 +113,8 @@ fn a_received_snapshot_is_installed_atomically() {
     let mut sent = snapshot.snapshot;
     let cut = crash_images_of(&disk, 4, || {
         let digest = SnapshotDigest::of(&sent);
-        let received = v0_10::receive_verified::<C, Bincode>(&files, &snapshot.meta, digest, &mut sent);
+        let received =
+            v0_10::receive_verified::<C, Bincode>(&files, &snapshot.meta, digest, &mut sent);
         now(follower.install_snapshot(&snapshot.meta, received.unwrap())).unwrap();
     });
     check(&cut, [(None, 0), (Some(49), 50)]);

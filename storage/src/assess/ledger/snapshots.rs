@@ -3,13 +3,19 @@
 
 use super::Ledger;
 use crate::{
+    clients::Client,
     entry::{EntryId, Index},
     snapshot::continuity::{Continuation, KnownId, LogStart, Tags},
 };
 
 impl Ledger {
+    /// Returns the client that has marked the log. Without its key, an encrypted log has no mark.
+    pub(crate) fn client(&self) -> Option<Client> {
+        Client::of(|key| self.state.slots.get(&key)?.decode(&self.codec, self.log_id, key).ok())
+    }
+
     pub(crate) fn tags(&self) -> Tags {
-        Tags::of(self.state.hard_state, |key| Some(self.state.slots.get(&key)?.class))
+        Tags::of(self.client())
     }
 
     /// Returns whether one leader created both of these stored entries.

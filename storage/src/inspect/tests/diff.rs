@@ -1,9 +1,14 @@
 //! Comparison of replicas: harmless differences and violations of Raft's safety properties.
 
+use std::io::Write;
+
 use hardlog_effort::payloads::Payloads;
 
 use super::*;
-use crate::EntryId;
+use crate::{
+    Batch, Class, EntryId,
+    inspect::{Client, Doubt},
+};
 
 /// Returns a log with entries of the given terms, starting at index 1, and this commit index.
 fn replica(seed: u64, terms: &[u64], commit: u64) -> SimFs {
@@ -147,6 +152,113 @@ fn a_damaged_payload_is_identical_to_no_other() {
         assert_eq!((report.common, report.replicas[1].missing), (Some((1, 6)), 1));
         assert!(report.is_consistent() && report.outcome() == Outcome::Damaged, "{report:#?}");
     }
+}
+
+fn edited(fs: SimFs, edit: impl FnOnce(&mut Log)) -> SimFs {
+    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options()).expect("open the log");
+    edit(&mut log);
+    log.close().expect("close cleanly");
+    fs
+}
+
+/// Returns a log that has nothing but a snapshot of entry 9.
+fn installed(seed: u64, term: u64, state: &[u8]) -> SimFs {
+    edited(replica(seed, &[], 0), |log| {
+        let id = EntryId::new(9, term);
+        let mut file = log.snapshots().begin(id, &seed.to_le_bytes()).expect("begin");
+        file.write_all(state).expect("write the snapshot");
+        let mark = file.commit().expect("commit the snapshot");
+        log.write(Batch::new().mark_snapshot(mark).reset(10, Some(id))).expect("install it");
+    })
+}
+
+#[test]
+fn entries_that_a_replica_lacks_are_not_identical() {
+    for term in [0, 1] {
+        let [a, b] = [1, 2].map(|seed| replica(seed, &[term; 9], 9));
+        let trimmed = edited(replica(3, &[term; 9], 9), |log| drop(log.trim_prefix(5)));
+        assert_eq!(compare(&[&a, &b, &trimmed]).common, Some((5, 9)));
+        let report = compare(&[&a, &b, &replica(4, &[], 0)]);
+        assert_eq!((report.common, report.outcome()), (None, Outcome::Clean));
+
+        // Only a term relates the snapshot to the others' entries.
+        let report = compare(&[&a, &b, &installed(5, term, b"state")]);
+        assert_eq!(report.common, None);
+        assert_eq!(report.doubts, Vec::from_iter((term == 0).then_some(Doubt::Unrelated(0, 2))));
+        assert_eq!(report.snapshots[0].equal, [[2]]);
+    }
+    let report = compare(&[&replica(1, &[1; 5], 5), &installed(2, 1, b"state")]);
+    assert_eq!((report.compared, report.outcome()), (0, Outcome::Heals));
+}
+
+#[test]
+fn snapshots_of_one_entry_are_compared_by_their_payloads() {
+    let state = |number| Payloads::colliding(0).distinct(number, 100_000);
+    for term in [0, 1] {
+        let [a, b, c] =
+            [(1, 1), (2, 2), (3, 1)].map(|(seed, it)| installed(seed, term, &state(it)));
+        let report = compare(&[&a, &c]);
+        assert_eq!(report.snapshots[0].equal, [[0, 1]]);
+        assert_eq!(report.outcome(), Outcome::Clean);
+
+        let report = compare(&[&a, &b, &c]);
+        assert_eq!(report.snapshots[0].equal, [vec![0, 2], vec![1]]);
+        assert_eq!(report.doubts, [Doubt::Snapshots(9)]);
+        assert_eq!(report.outcome(), Outcome::Heals);
+
+        let name = &report.replicas[2].report.snapshots[0].name;
+        c.flip_bit(Dir::Snapshots, name, 50_000, 1);
+        let report = compare(&[&a, &c]);
+        assert_eq!((&report.snapshots[0].corrupt, report.outcome()), (&vec![1], Outcome::Damaged));
+    }
+}
+
+#[test]
+fn without_terms_the_commit_indexes_decide_what_a_difference_means() {
+    // The commit indexes, the entries that differ, and the result.
+    let cases = [
+        ([3, 3], 4..=6, Outcome::Clean),
+        ([6, 3], 4..=6, Outcome::Clean),
+        ([3, 3], 4..=4, Outcome::Clean),
+        ([4, 4], 4..=6, Outcome::Damaged),
+        ([0, 0], 4..=6, Outcome::Heals),
+        ([0, 0], 4..=5, Outcome::Damaged),
+    ];
+    for (commits, differing, outcome) in cases {
+        let [a, b] = [0, 1].map(|at| {
+            let owner = |index| if differing.contains(&index) { at } else { 0 };
+            written(1, &[0; 6], commits[at], |index, _| format!("{index} of {}", owner(index)))
+        });
+        let report = compare(&[&a, &b]);
+        assert_eq!((report.outcome(), report.common), (outcome, Some((1, 3))), "{report:#?}");
+    }
+}
+
+#[test]
+fn only_the_mark_of_openraft_excuses_different_payloads_or_moves_the_commit_index() {
+    let log = |seed, terms: &[u64], client: Option<Client>| {
+        let fs = SimFs::new(seed);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("create the log");
+        let committed = [3, terms[2], 0].map(u64::to_le_bytes).concat();
+        let mut batch = Batch::new();
+        batch.append((1..).zip(terms).map(|(at, term)| Entry::new(at, *term, seed.to_string())));
+        batch.save_meta(1, Class::Promise, "vote").save_meta(2, Class::Ordered, committed);
+        let mark = client.map(|it| it.mark(false)).unwrap_or_default();
+        log.write(batch.save_meta(Client::SLOT, Class::Ordered, mark)).expect("write");
+        log.close().expect("close cleanly");
+        fs
+    };
+    let openraft = Some(Client::Openraft);
+    let marked = log(1, &[1, 1, 1], openraft);
+    for client in [None, Some(Client::RaftRs), openraft] {
+        for other in [&marked, &log(1, &[1, 1, 1], client)] {
+            let report = compare(&[other, &log(2, &[1, 1, 1], client)]);
+            assert_eq!((report.is_consistent(), report.common), (client == openraft, None));
+            assert_eq!(report.encoded_differently, if client == openraft { 3 } else { 0 });
+        }
+    }
+    let report = compare(&[&marked, &log(1, &[1, 1, 2], openraft)]);
+    assert_eq!(report.differences[0].breaks, Some(Conflict::Committed(3)));
 }
 
 fn fs_garble(fs: &SimFs) {

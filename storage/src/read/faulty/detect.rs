@@ -37,7 +37,7 @@ impl PublishedLog {
 
     /// Whether a peer's `copy` is the same entry as the intact local entry `own`.
     pub(crate) fn is_same_entry(&self, own: &Entry, copy: &Entry) -> bool {
-        let id_decides = self.openraft_slots().is_some_and(|slots| slots.id_decides(own.id));
+        let id_decides = OpenraftSlots::id_decides(self.openraft_slots(), own.id);
         own.id == copy.id && (id_decides || own.payload == copy.payload)
     }
 

@@ -85,10 +85,11 @@ fn an_older_snapshot_without_a_tag_replaces_a_lost_or_misnamed_one() {
 /// Node 0 and node 7 have both led in term 1, and the replica has trimmed node 0's entry 2.
 #[test]
 fn under_openraft_tag_0_is_another_leader() {
+    use crate::clients::Client;
     let [fs, replica] = [7, 0].map(|tag| {
         let fs = SimFs::new(tag);
         let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
-        log.save_meta(1, Class::Promise, b"vote").unwrap();
+        log.save_meta(Client::SLOT, Class::Ordered, &Client::Openraft.mark(false)).unwrap();
         let entry = |index| Entry::with_id(EntryId { index, term: 1, tag }, format!("<{index}>"));
         log.append(&[1, 2].map(entry)).unwrap();
         log.trim_prefix(if tag == 0 { 3 } else { 1 }).unwrap();

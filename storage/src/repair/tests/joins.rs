@@ -54,7 +54,10 @@ fn a_replica_without_a_record_of_the_entry_before_the_gap_needs_other_proof() {
 #[test]
 fn the_committed_id_in_a_slot_confirms_the_copies_up_to_it() {
     use super::losses::{open, position, repair};
-    use crate::{Class, Entry, EntryId, clients::openraft::OpenraftSlots};
+    use crate::{
+        Class, Entry, EntryId,
+        clients::{Client, openraft::OpenraftSlots},
+    };
     let entries = |indexes: std::ops::Range<Index>| {
         let entry = |index| Entry { id: EntryId { index, term: 4, tag: 1 }, payload: "x".into() };
         Vec::from_iter(indexes.map(entry))
@@ -62,6 +65,7 @@ fn the_committed_id_in_a_slot_confirms_the_copies_up_to_it() {
     let write = |seed, committed: Index| {
         let fs = SimFs::new(seed);
         let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+        log.save_meta(Client::SLOT, Class::Ordered, &Client::Openraft.mark(false)).unwrap();
         log.save_meta(OpenraftSlots::VOTE, Class::Promise, b"vote").unwrap();
         log.append(&entries(1..4)).unwrap();
         let at = position(&log);

@@ -1,7 +1,11 @@
 //! What a repair drops, and how it reports and records that.
 
 use super::*;
-use crate::{Class, Groups, clients::losses::RECOVERY_SLOT, layout::segment_name};
+use crate::{
+    Class, Groups,
+    clients::{Client, losses::RECOVERY_SLOT},
+    layout::segment_name,
+};
 
 pub(super) fn create(fs: &SimFs, key: Option<u64>) -> (Groups, Log) {
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
@@ -89,7 +93,7 @@ fn damage_that_the_snapshot_covers_costs_no_later_entry() {
 fn the_id_that_openraft_had_committed_before_the_damage_confirms_its_entries() {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
-    log.save_meta(1, Class::Promise, &[1][..]).unwrap();
+    log.save_meta(Client::SLOT, Class::Ordered, &Client::Openraft.mark(false)).unwrap();
     let commit = |log: &mut Log, index: u64, term| {
         log.save_meta(2, Class::Ordered, &[index, term, 0].map(u64::to_le_bytes).concat()).unwrap();
     };

@@ -15,12 +15,25 @@ impl LogPlanner<'_> {
     pub(super) fn plan_requested(&self) -> Planned {
         let old = self.ours.log.ledger.state.first;
         let Some(first) = self.repair_options.keep_from.filter(|first| *first != old) else {
-            return self.plan_with_trim();
+            return self.plan_from_start();
         };
         let mut log = self.ours.log.clone();
         log.ledger.repeat_trim(first, Some(self.last_trimmed(first)?));
         let plan = self.with_log(&log).plan_with_trim()?;
         Ok(LogPlan { trimmed: Some(self.loss(old, Some(plan.state.first - 1))), ..plan })
+    }
+
+    /// Like [`Self::plan_with_trim`], but from entry 0 if the replica has that, and the local log may
+    /// have lost it together with its reset. The same damage may have destroyed the client's mark.
+    fn plan_from_start(&self) -> Planned {
+        let ours = &self.ours.log.ledger;
+        let may_lack_it = ours.may_lack_reset && ours.state.first == 1 && ours.state.prev.is_none();
+        if !may_lack_it || !self.theirs.is_some_and(|it| it.log.ledger.is_usable(0)) {
+            return self.plan_with_trim();
+        }
+        let mut log = self.ours.log.clone();
+        log.ledger.lower_start_to(0);
+        self.with_log(&log).plan_with_trim()
     }
 
     /// Returns the lowest index to which a trim would remove the first entries that are gone, or else

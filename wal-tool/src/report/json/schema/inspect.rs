@@ -339,12 +339,20 @@ fn stats() -> Fields {
 }
 
 fn diff() -> Fields {
+    // "equal" divides the directories that have a snapshot of this entry into sets with one payload.
+    let snapshots =
+        vec![("index", count()), ("equal", list(list(text()))), ("corrupt", list(text()))];
     vec![
         ("exit", exit_code()),
-        ("verdict", one_of(&["consistent", "inconsistent"])),
-        // The index range on which all replicas agree.
+        ("verdict", one_of(&["consistent", "inconclusive", "inconsistent"])),
+        // The entries that all replicas hold with the same bytes.
         ("common", or_null(span())),
         ("compared", count()),
+        // The number of openraft's entries that have the same id, but different payloads.
+        ("encoded_differently", count()),
+        ("snapshots", list(object(snapshots))),
+        // What the comparison could not decide, in words.
+        ("doubts", list(text())),
         ("replicas", list_or_count("a.replica")),
         ("differences", list_or_count("a.difference")),
         ("findings", list_or_count("a.finding")),
