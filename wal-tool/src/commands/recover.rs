@@ -115,6 +115,8 @@ fn complete_move(args: &Args, before: &Inventory, staged: StagedDir) -> Result<(
         return Err(not_moved(args, "a process has opened it meanwhile"));
     }
     staged.commit_move()?;
+    // A damaged source may lack `tmp/`. If that cannot be made, the next call reports it.
+    drop(source.make_dirs());
     // This comes last, so that an interrupted move can be repeated.
     if let Err(e) = internal::mark_as_copy(&source) {
         note(&format!("warning: {e}; the old log may still vote, so never start a node on it"));

@@ -24,7 +24,8 @@ const MESSAGE_END_LEN: usize = 80;
 fn check_strings(json: &str, data_keys: &[&str]) -> Result<(), String> {
     let (mut rest, mut previous) = (json, "");
     while let Some((between, string)) = rest.split_once('"') {
-        let is_end = |at: &usize| (at - string[..*at].trim_end_matches('\\').len()) % 2 == 0;
+        let is_end =
+            |at: &usize| (at - string[..*at].trim_end_matches('\\').len()).is_multiple_of(2);
         let mut quotes = string.match_indices('"').map(|(at, _)| at);
         // A parser does not quote a string that has no end.
         let Some(len) = quotes.find(is_end) else { break };

@@ -258,6 +258,16 @@ fn a_running_log_and_a_copy_cannot_be_moved() {
 }
 
 #[test]
+fn a_move_retires_a_source_that_has_lost_its_tmp_directory() {
+    let fixture = Home::new(false);
+    let home = fixture.reset();
+    fs::remove_dir_all(home.join("log/tmp")).expect("remove the directory");
+    let output = run(home, "recover log --output new --move --key-file a");
+    assert!(code(&output) == 0 && output.stderr.is_empty(), "{output:?}");
+    assert!(votes(&home.join("new")) && !votes(&home.join("log")));
+}
+
+#[test]
 fn the_mark_in_tmp_of_an_earlier_release_still_counts() {
     let fixture = Home::new(false);
     let home = fixture.reset();

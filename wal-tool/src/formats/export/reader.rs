@@ -153,7 +153,7 @@ impl Lines<'_> {
         // serde would also take an array for the struct.
         let object = Some(self.line.trim_ascii_start()).filter(|line| line.starts_with(b"{"))?;
         let Line { base64: text, index, row, tag, term } = serde_json::from_slice(object).ok()?;
-        let text = Some(text).filter(|_| row == "entry");
+        let text = (row == "entry").then_some(text);
         let base64 = Base64(text.and_then(|text| number::decode_base64(&text))?);
         self.line.clear();
         let id = EntryId { index, term, tag };
