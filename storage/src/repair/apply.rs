@@ -7,7 +7,7 @@
 
 use std::{
     any::Any,
-    ops::{ControlFlow, RangeInclusive},
+    ops::{ControlFlow, Range, RangeInclusive},
     sync::Arc,
 };
 
@@ -361,13 +361,14 @@ impl Rebuild<'_> {
             let Stored { envelope, checksum } = store.codec.encode_entry(log_id, &entry)?;
             Ok(StoredEntry { entry: Entry { payload: envelope, ..entry }, checksum })
         };
+        let append_empty = |writer: &mut SegmentWriter, number, mut indexes: Range<u64>| {
+            indexes.try_for_each(|it| writer.append(number, encode(Entry::new(it, 0, Vec::new()))?))
+        };
         let wanted = self.wanted(log);
         let state = &mut log.state;
         state.next = log.write_from;
         for (source, entries) in log.sources.iter().zip(wanted) {
-            for index in (state.next..source.first).take_while(|_| log.emptied_count > 0) {
-                writer.append(log.new_number, encode(Entry::new(index, 0, Vec::new()))?)?;
-            }
+            append_empty(writer, log.new_number, state.next..source.first.min(log.emptied_end))?;
             let mut decoder = entries.source.store.codec.decoder();
             let mut append = |mut stored: StoredEntry| {
                 if source.theirs {
@@ -389,6 +390,9 @@ impl Rebuild<'_> {
             }
         }
         log.skip_to(log.state.next);
+        if log.sources.is_empty() {
+            append_empty(writer, log.new_number, log.state.next..log.emptied_end)?;
+        }
         writer.flush(log.new_number)
     }
 }

@@ -53,8 +53,10 @@ pub(crate) struct LogPlan {
     pub(crate) write_from: Index,
     /// The entries to write, in order.
     pub(crate) sources: Vec<Source>,
-    /// The entries before and between the sources that get an empty payload; see `companion`.
+    /// The entries that no source has, and that get an empty payload; see `companion`.
     pub(crate) emptied_count: u64,
+    /// One past the last of those, or 0.
+    pub(crate) emptied_end: Index,
     /// The snapshot files that the log keeps.
     pub(crate) usable_snapshots: Vec<SnapshotReport>,
     /// The snapshot files that are corrupt or cover dropped entries.
@@ -92,7 +94,7 @@ impl LogPlan {
 
     /// Returns one past the last index of the repaired log.
     pub(crate) fn end(&self) -> Index {
-        self.sources.last().map_or(self.write_from, |source| source.last + 1)
+        self.sources.last().map_or(self.write_from, |source| source.last + 1).max(self.emptied_end)
     }
 
     /// Like `state.next`, without the entries that a lost batch may have replaced.
@@ -159,9 +161,6 @@ impl LogPlanner<'_> {
     /// # Errors
     /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
     pub(super) fn plan_selected(&self) -> Planned {
-        if let Some(plan) = self.plan_companion()? {
-            return Ok(plan);
-        }
         let mut plan = match self.plan_requested() {
             Ok(own) => self.improve(Scope::Selected, own)?,
             refused => self.resolve(Scope::Selected, refused)?,
@@ -172,7 +171,7 @@ impl LogPlanner<'_> {
         if plan.loss.is_some() || is_start_lost {
             plan.state.record_loss(DataLoss::SyncedData);
         }
-        Ok(plan)
+        self.keep_companion(plan)
     }
 
     /// Plans another group. The caller must reject a plan that loses data.

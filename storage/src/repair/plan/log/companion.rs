@@ -2,26 +2,27 @@
 //!
 //! They do not depend on each other, and no leader replaces them. A cut would lose all later values,
 //! including those that preceded the damage and have only been moved since. Each unusable entry
-//! before an intact one therefore gets an empty payload, which the adapter counts as a lost change.
+//! therefore gets an empty payload, which the adapter counts as a lost change. So do those at the end,
+//! because an earlier trailer would make the remaining values look complete.
 
 use super::{LogPlan, LogPlanner, Planned};
 use crate::{
-    batch::state::LogState,
     clients::is_companion,
     hard_state::data_loss::DataLoss,
     repair::{Loss, replica::Source},
 };
 
 impl LogPlanner<'_> {
-    /// Returns `None` unless the log is a companion that would otherwise be cut.
-    pub(super) fn plan_companion(&self) -> Planned<Option<LogPlan>> {
+    /// Replaces the plan `cut` if the log is a companion, unless that plan loses nothing.
+    pub(super) fn keep_companion(&self, cut: LogPlan) -> Planned {
         let log = self.ours.log;
         let old = &log.ledger.state;
         let (codec, log_id) = (&self.ours.store.codec, self.ours.log_id());
         let slot = |key| old.slots.get(&key)?.decode(codec, log_id, key).ok();
         let is_companion = log.key.is_some() && is_companion(slot);
-        if !is_companion || self.theirs.is_some() || self.repair_options.is_manual_edit() {
-            return Ok(None);
+        let is_restored = self.theirs.is_some() && cut.state.next >= old.next;
+        if !is_companion || is_restored || self.repair_options.is_manual_edit() {
+            return Ok(cut);
         }
         let (intact, unusable): (Vec<_>, Vec<_>) =
             log.ledger.parts(old.first..old.next).partition(|range| range.is_intact());
@@ -35,11 +36,10 @@ impl LogPlanner<'_> {
         let first = unusable.first().map_or(old.next, |range| range.first);
         let last = unusable.last().map(|range| range.last).filter(|_| !log.ledger.is_end_lost);
         let loses = last.is_some() || log.ledger.is_end_lost;
-        let next = sources.last().map_or(old.first, |source| source.last + 1);
-        let emptied = unusable.iter().filter(|range| range.first < next);
         let mut plan = LogPlan {
-            emptied_count: emptied.map(|range| range.count()).sum(),
-            state: LogState { next, ..old.clone() },
+            emptied_count: unusable.iter().map(|range| range.count()).sum(),
+            emptied_end: unusable.last().map_or(0, |range| range.last + 1),
+            state: old.clone(),
             sources,
             loss: loses.then(|| Loss { complete: 0, ..self.loss(first, last) }),
             unproven: log.unproven,
@@ -49,6 +49,6 @@ impl LogPlanner<'_> {
         if loses {
             plan.state.record_loss(DataLoss::SyncedData);
         }
-        Ok(Some(plan))
+        Ok(plan)
     }
 }
