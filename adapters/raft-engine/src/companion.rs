@@ -26,6 +26,10 @@ use crate::{
     garbage::{GarbageIndex, Rank},
 };
 
+/// This many of a companion's first batches name its owner, which is more than one page holds. A
+/// region without entries names its companion only once, and then only a new segment repeats either.
+const OWNED_BATCH_COUNT: u8 = 64;
+
 pub(crate) struct Companion {
     pub(crate) group: Group,
     /// The visible puts after the group's batch `seq`.
@@ -46,6 +50,8 @@ pub(crate) struct State {
     end: u64,
     totals: Totals,
     replacements: u64,
+    /// The batches that must still name the owner.
+    owned_count: u8,
     /// What the region's head says, unless it has no link.
     pub(crate) contents: Option<Contents>,
 }
@@ -127,7 +133,8 @@ impl Companion {
             }
         }
         let (first, end, totals) = (replay.indexes.start, replay.indexes.end, replay.totals);
-        let state = State { first, end, totals, replacements, contents: Some(contents) };
+        let contents = Some(contents);
+        let state = State { first, end, totals, replacements, owned_count: 0, contents };
         Ok((Self { state, last_skipped: replay.last_skipped(), ..Self::empty(group) }, replay))
     }
 
@@ -241,8 +248,13 @@ impl Companion {
         if trims {
             ops.trim_prefix(state.first);
         }
+        let changes_use = is_used == self.is_unused();
+        if changes_use {
+            state.owned_count = OWNED_BATCH_COUNT;
+        }
         // A trim repeats the owner, because it would hide the loss of the first batch.
-        if trims || is_used == self.is_unused() {
+        if trims || changes_use || has_appended && state.owned_count > 0 {
+            state.owned_count = state.owned_count.saturating_sub(1);
             let value = if is_used { &owner.to_le_bytes()[..] } else { &[] };
             ops.save_meta_from_slice(OWNER_SLOT, Class::Ordered, value);
         }
@@ -294,32 +306,41 @@ fn keep<'a>(scans: &mut LongScans, puts: impl Iterator<Item = &'a Put> + Clone) 
     });
 }
 
-/// Continues a replay, and skips the unreadable entries. Returns an error that the log does not count
-/// as damage yet.
+/// Continues a replay, and skips the unreadable entries. Returns as [`read_from`].
 fn read_rest(log: &LogReader, replay: &mut Replay) -> Result<Option<hardlog::Error>> {
-    let end = log.next_log_index();
-    let mut read_error = None;
     let mut crcs = HashMap::new();
-    while replay.indexes.end < end {
-        for entry in log.entries(replay.indexes.end..end, u64::MAX) {
-            let index = replay.indexes.end;
+    read_from(log, replay.indexes.end, |index, payload| {
+        if let Some(payload) = payload {
+            return replay.push(index, payload);
+        }
+        // Only the old kind of link needs the CRC.
+        if matches!(replay.link.contents, Contents::Legacy { .. }) && !crcs.contains_key(&index) {
+            crcs.extend(log.faulty_entries().into_iter().map(|it| (it.id.index, it.checksum)));
+        }
+        replay.skip(index, crcs.get(&index).copied().flatten());
+    })
+}
+
+/// Calls `each` with the entries from the index `from` on, and with `None` for an unreadable payload. Returns
+/// an error that the log does not count as damage yet.
+pub(crate) fn read_from(
+    log: &LogReader,
+    from: Index,
+    mut each: impl FnMut(Index, Option<&[u8]>),
+) -> Result<Option<hardlog::Error>> {
+    let (mut index, end) = (from.max(log.first_log_index()), log.next_log_index());
+    let mut read_error = None;
+    while index < end {
+        for entry in log.entries(index..end, u64::MAX) {
+            each(index, entry.as_ref().ok().map(|entry| &entry.payload[..]));
+            index += 1;
             match entry {
-                Ok(entry) => {
-                    replay.push(index, &entry.payload);
-                    continue;
-                }
-                Err(hardlog::Error::Corrupt(_) | hardlog::Error::Faulty { .. }) => {}
+                Ok(_) | Err(hardlog::Error::Corrupt(_) | hardlog::Error::Faulty { .. }) => {}
                 Err(error @ hardlog::Error::Io { .. }) if !error.is_shortage() => {
                     read_error = Some(error);
                 }
                 Err(error) => return Err(Error::from_log(error)),
             }
-            // Only the old kind of link needs the CRC.
-            if matches!(replay.link.contents, Contents::Legacy { .. }) && !crcs.contains_key(&index)
-            {
-                crcs.extend(log.faulty_entries().into_iter().map(|it| (it.id.index, it.checksum)));
-            }
-            replay.skip(index, crcs.get(&index).copied().flatten());
         }
     }
     Ok(read_error)

@@ -32,7 +32,10 @@ use std::{
 use hardlog::{
     Options,
     fs::{Dir, DiskFs, Fs},
-    internal::layout::{RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER},
+    internal::{
+        layout::{RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER},
+        mark_as_copy,
+    },
 };
 
 #[cfg(not(unix))]
@@ -58,7 +61,8 @@ use crate::{
 };
 
 /// Copies raft-engine's files in the directories of `config` into a new log in the empty directory
-/// `to`, and verifies it. Those directories are only read. `_scratch` is not used.
+/// `to`, and verifies it. Those directories are only read, and can still vote, so the copy opens only
+/// after [`Engine::resolve`](crate::Engine::resolve) has accepted that. `_scratch` is not used.
 ///
 /// # Errors
 /// `Corruption` if the files are damaged or incomplete, or the copy differs; `Other` if raft-engine
@@ -66,12 +70,14 @@ use crate::{
 pub fn copy(config: &Config, _scratch: &Path, to: &Path, options: &Options) -> Result<Summary> {
     let source = Source::open(&Directories::of(config)?.sources()?, config)
         .map_err(SourceError::into_error)?;
+    Directories::only(to).prepare_new()?;
     let free_len = space::free_len(to);
     match copy_source(&source, to, options) {
         Err(error) if error.is_disk_full() => {
             Err(space::explain(&source, config, options, free_len))
         }
-        copied => copied,
+        Err(error) => Err(error),
+        Ok(summary) => mark_as_copy(&DiskFs::new(to)).map(|_| summary).map_err(Error::from_log),
     }
 }
 
@@ -160,7 +166,7 @@ fn convert(
     directories.install(step)?;
     let original = dir.join(ORIGINAL);
     tracing::warn!(?summary, original = %original.display(), "converted; the original files are kept until a write needs their space, and \
-         `hardlog-import --revert` is the way back");
+         {} is the way back", directories.suggest("hardlog-import --revert"));
     Ok(Some(summary))
 }
 

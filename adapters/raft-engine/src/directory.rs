@@ -38,7 +38,7 @@ use hardlog::{
 };
 use hardlog_adapter_core::migration::access::create_log_dir;
 
-use crate::{Config, Error, Result};
+use crate::{Config, Error, Result, command::Suggestion};
 
 pub(crate) const LOCK: &str = "LOCK";
 /// The subdirectory in which a conversion works, and the one in it that holds the new log.
@@ -119,11 +119,12 @@ impl Directories {
             "cannot open {}: there are files of both hardlog and raft-engine, such as {}; if the \
              directory was converted without its spill-dir and nothing was written since, move \
              away any numbered .raftlog or .rewrite file in the directory itself, and put the \
-             originals back with `hardlog-import --revert DIR --spill-dir SPILL`; after a write, \
-             replace the node; in other cases, move away the files of the library that the node \
-             did not use last",
+             originals back with {}; after a write, replace the node; in other cases, move away \
+             the files of the library that the node did not use last",
             self.main.display(),
-            file.display()
+            file.display(),
+            Suggestion::new("hardlog-import --revert", &self.main)
+                .option("--spill-dir", self.spill.as_deref().or(Some(Path::new("SPILL"))))
         )))
     }
 
@@ -216,39 +217,53 @@ impl Directories {
         Ok(self.all().collect())
     }
 
+    /// The command of `hardlog-import` that begins with `start`, for these directories.
+    pub(crate) fn suggest(&self, start: &'static str) -> Suggestion {
+        let command = Suggestion::new(start, &self.main).option("--spill-dir", self.spill.as_ref());
+        if self.spill.is_some() { command } else { command.flag("--no-spill-dir") }
+    }
+
     /// The error for raft-engine's `file` in a build that cannot convert it.
     #[cfg(not(feature = "convert"))]
-    pub(crate) fn needs_conversion(&self, file: &Path) -> Error {
-        let dir = self.main.display();
-        let spill = self.spill.as_ref().map(|dir| format!(" --spill-dir {}", dir.display()));
+    pub(crate) fn needs_conversion(&self, file: &Path, is_encrypted: bool) -> Error {
         Error::other(format!(
-            "cannot open {dir}: it holds raft-engine's files, such as {}; run `hardlog-import \
-             --in-place {dir}{}`, or enable the Cargo feature `convert` of hardlog-raft-engine",
+            "cannot open {}: it holds raft-engine's files, such as {}; run {}, or enable the Cargo \
+             feature `convert` of hardlog-raft-engine",
+            self.main.display(),
             file.display(),
-            spill.as_deref().unwrap_or(" --no-spill-dir")
+            self.suggest("hardlog-import --in-place").key(is_encrypted, None)
         ))
     }
 
-    /// Fails if the directory, which holds no log, has held one.
-    pub(crate) fn check_new(&self) -> Result<()> {
-        let Some(guard) = self.all().map(|dir| dir.join(RAFT_ENGINE_GUARD)).find(|it| it.is_dir())
-        else {
-            return Ok(());
-        };
-        Err(Error::Corruption(format!(
-            "cannot open {}: its log is missing; check the mount or restore the files, or delete \
-             the directory {} to start as a new member",
-            self.main.display(),
-            guard.display()
-        )))
+    /// Creates the directories for a new log. Fails if they have held one, or if a parent is missing,
+    /// because the data may then be on a volume that is not mounted.
+    pub(crate) fn prepare_new(&self) -> Result<()> {
+        let main = self.main.display();
+        if let Some(guard) =
+            self.all().map(|dir| dir.join(RAFT_ENGINE_GUARD)).find(|it| it.is_dir())
+        {
+            return Err(Error::Corruption(format!(
+                "cannot open {main}: its log is missing; check the mount or restore the files, or \
+                 delete the directory {} to start as a new member",
+                guard.display()
+            )));
+        }
+        for dir in self.all() {
+            if !create_last(dir)? {
+                let why = "its parent is missing; mount the volume or correct the path, or create \
+                           the parent for a new node";
+                return Err(Error::io("create", dir)(io::Error::new(ErrorKind::NotFound, why)));
+            }
+        }
+        Ok(())
     }
 
     /// Creates the guards and the marker, if they are missing.
     pub(crate) fn guard(&self) -> Result<()> {
         for dir in self.all() {
             let guard = dir.join(RAFT_ENGINE_GUARD);
-            if !guard.is_dir() {
-                fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
+            // raft-engine cannot start without the parent of its `spill-dir` either.
+            if !guard.is_dir() && create_last(dir)? {
                 create_log_dir(&guard, dir).map_err(Error::io("create", &guard))?;
                 // DURABILITY: the node may write from now on, and raft-engine must not miss that.
                 sync(dir)?;
@@ -257,7 +272,7 @@ impl Directories {
         self.mark()
     }
 
-    fn mark(&self) -> Result<()> {
+    pub(crate) fn mark(&self) -> Result<()> {
         let fs = DiskFs::new(&self.main);
         let marker = self.main.join(RAFT_ENGINE_MARKER);
         if marker.is_file() {
@@ -384,6 +399,19 @@ impl Directories {
         let _ = DiskFs::new(&self.main).create(Dir::Root, LOCK);
         // DURABILITY: the log needs that name for its own file.
         sync(&self.main)
+    }
+}
+
+/// Creates a private directory unless it exists. Returns false if its parent is missing.
+fn create_last(dir: &Path) -> Result<bool> {
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    // DURABILITY: no sync. A new log syncs the parent, and the next open guards a `spill-dir` again.
+    match builder.create(dir) {
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(false),
+        Err(e) if !dir.is_dir() => Err(Error::io("create", dir)(e)),
+        _ => Ok(true),
     }
 }
 

@@ -33,6 +33,7 @@
 mod batch;
 mod clean;
 mod codec;
+mod command;
 mod companion;
 mod config;
 #[cfg(feature = "convert")]

@@ -6,20 +6,26 @@
 //! fails only its own read.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     fmt::Write,
     mem,
+    path::Path,
     sync::atomic::Ordering::Relaxed,
 };
 
-use hardlog::{DataLoss, Groups, HardState, Index, LogReader, error::Damage, internal::Group};
-use hardlog_adapter_core::key_values::{Contents, Header, OWNER_SLOT, Record, Replay};
+use hardlog::{
+    DataLoss, Groups, HardState, LogReader, Mode,
+    error::Damage,
+    internal::{Group, printable},
+};
+use hardlog_adapter_core::key_values::{Header, OWNER_SLOT, Replay};
 
 use crate::{
     Config, Error, RecoveryMode, Result,
-    companion::Companion,
+    command::Suggestion,
+    companion::{Companion, read_from},
     encode::excess_len,
-    realign::{self, Step, first_suspect},
+    realign::{Cause, Realignment, has_lost_writes, has_only_records},
     region::{NoRegion, Region, head_of, records_of},
     store::Store,
 };
@@ -29,6 +35,9 @@ const DESCRIBED_MAX: usize = 2;
 const FOREIGN: &str = "its group was not written by this release of hardlog-raft-engine";
 /// The condition under which a node may continue without some of its regions.
 const REJOIN: &str = "if each removed or missing replica will join its peers as a new member";
+
+const MAY_LACK_REGIONS: &str =
+    "it has lost synced writes, and may lack whole regions and their votes";
 
 /// An operator's decision about the damage that keeps a directory from opening. See
 /// [`Engine::resolve`](crate::Engine::resolve).
@@ -44,54 +53,55 @@ pub struct Resolution {
     pub accepts_loss: bool,
 }
 
-/// Why a region is damaged, from the least to the most severe.
-#[derive(Clone, Debug, PartialEq, PartialOrd, thiserror::Error)]
-enum Cause {
-    #[error("it has lost synced writes")]
-    LostWrites,
-    #[error(
-        "the changes of its keys cannot be read in {count} of its records, so as many keys may be \
-         missing, have an older value, or return after their deletion{}",
-        if *.has_loss { ", and it has also lost synced writes" } else { "" }
-    )]
-    LostValues { count: u64, has_loss: bool },
-    #[error(
-        "it has lost synced writes, and not all of its values of that time are left, so keys may be \
-         missing, have older or newer values, or return after their deletion"
-    )]
-    MixedValues,
-    #[error(
-        "it has lost synced writes, which may have replaced its entries from {0} on. A later value \
-         could commit the replacements, so it cannot keep those entries, and keys may be missing or \
-         have other values"
-    )]
-    LaterValues(Index),
-    /// The only one that a [`Resolution`] cannot accept.
-    #[error("{0}")]
-    Other(String),
+/// Who opens the log.
+#[derive(Clone, Copy)]
+pub(crate) struct Operator<'a> {
+    pub(crate) resolution: &'a Resolution,
+    /// The file of the master key, for the suggested commands.
+    pub(crate) key_file: Option<&'a Path>,
+    /// Is told each loss before it becomes final.
+    pub(crate) announce: &'a dyn Fn(&str),
+}
+
+impl<'a> Operator<'a> {
+    pub(crate) fn new(resolution: &'a Resolution) -> Self {
+        Self { resolution, key_file: None, announce: &|loss| tracing::error!("{loss}") }
+    }
+}
+
+/// A damaged region.
+#[derive(Default)]
+struct Damaged {
+    plan: Realignment,
+    /// The keys of its groups.
+    groups: Vec<u64>,
+}
+
+impl Damaged {
+    fn can_be_kept(&self) -> bool {
+        !self.plan.causes.iter().any(|cause| matches!(cause, Cause::Other(_)))
+    }
+
+    fn describe(&self) -> String {
+        self.plan.causes.iter().map(Cause::to_string).collect::<Vec<_>>().join(", and ")
+    }
 }
 
 /// The regions of a directory, while they are sorted into usable and damaged ones.
 struct Loader<'a> {
     groups: &'a Groups,
-    resolution: &'a Resolution,
     /// The regions and their companions, by id.
     table: HashMap<u64, Region, foldhash::fast::RandomState>,
     attached: HashMap<u64, Companion>,
     /// The groups that store nothing.
     blank: HashSet<u64>,
     /// The companions that no region has claimed yet, with their owners.
-    companions: HashMap<u64, u64>,
+    companions: BTreeMap<u64, u64>,
     /// The groups with entries that have lost writes, and name neither a region nor an owner.
-    ownerless: HashSet<u64>,
+    ownerless: BTreeSet<u64>,
     /// The corrupt groups that no region has claimed yet.
     corrupt: HashMap<u64, Damage>,
-    /// The causes by region.
-    damaged: BTreeMap<u64, Cause>,
-    /// The groups of the damaged regions.
-    damaged_groups: Vec<u64>,
-    /// What the accepted losses need before the regions can be used.
-    steps: Vec<Step>,
+    damaged: BTreeMap<u64, Damaged>,
     /// The most severe loss of any group.
     loss: Option<DataLoss>,
 }
@@ -99,35 +109,28 @@ struct Loader<'a> {
 /// Returns the store of an open log.
 ///
 /// # Errors
-/// `Corruption` if there is damage that `resolution` does not cover; no region is changed then.
+/// `Corruption` if there is damage that the resolution does not cover; no region is changed then.
 /// `Io`.
-pub(crate) fn load(groups: Groups, config: &Config, resolution: &Resolution) -> Result<Store> {
+pub(crate) fn load(groups: Groups, config: &Config, operator: Operator<'_>) -> Result<Store> {
     let mut loader = Loader {
         groups: &groups,
-        resolution,
         table: HashMap::default(),
         attached: HashMap::new(),
         blank: HashSet::new(),
-        companions: HashMap::new(),
-        ownerless: HashSet::new(),
+        companions: BTreeMap::new(),
+        ownerless: BTreeSet::new(),
         corrupt: HashMap::new(),
         damaged: BTreeMap::new(),
-        damaged_groups: Vec::new(),
-        steps: Vec::new(),
         loss: None,
     };
     loader.read_groups()?;
-    loader.check(config)?;
-    let Loader { table, mut attached, blank, damaged, damaged_groups, steps, loss, .. } = loader;
-    if !damaged.is_empty() {
-        groups.remove_all(damaged_groups).map_err(Error::from_log)?;
-        tracing::error!(dir = config.dir, regions = ?damaged.keys(), "discarded damaged regions");
+    loader.check(config, operator)?;
+    if loader.resolve(operator).map_err(Error::from_log)? {
+        drop(loader);
+        // Whatever the next load finds is a part of what was announced.
+        return load(groups, config, Operator { announce: &|_| {}, ..operator });
     }
-    if !steps.is_empty() {
-        drop((table, attached));
-        realign::apply(&groups, steps).map_err(Error::from_log)?;
-        return load(groups, config, resolution);
-    }
+    let Loader { table, mut attached, blank, loss, .. } = loader;
     if let Some(loss) = loss {
         let message = match loss {
             // A kill between a region's creation and its first batch leaves this too.
@@ -184,28 +187,44 @@ impl Loader<'_> {
         for (key, damage) in mem::take(&mut self.corrupt) {
             self.add_damage(key, key, Cause::Other(format!("its log is corrupt: {damage}")));
         }
-        for key in mem::take(&mut self.ownerless) {
-            // It was created in a lost batch, and no head links to it.
-            let log = self.groups.get(key).map_err(Error::from_log)?;
-            let last = log.last_log_index().and_then(|last| log.at(last).ok());
-            let is_companion = last.is_some_and(|it| Record::split_entry(&it.payload).is_some());
-            let step = if is_companion { Step::Remove(key) } else { Step::Link(key, None) };
-            self.accept(key, Some(key), Cause::LostWrites, [step]);
-        }
-        for (key, owner) in mem::take(&mut self.companions) {
-            let region = self.table.get(&owner).map(|region| has_lost_writes(&region.group));
-            if self.has_loss(key) || region.unwrap_or_else(|| self.has_loss(owner)) {
-                // The region has returned to a time before this companion.
-                self.accept(owner, Some(key), Cause::LostWrites, [Step::Remove(key)]);
-            } else {
-                let why = "it has lost the reference to its key-values";
-                self.add_damage(owner, key, Cause::Other(why.to_owned()));
+        self.adopt_orphans()
+    }
+
+    /// Finds a place for the groups that have lost their head, or the head that linked to them.
+    fn adopt_orphans(&mut self) -> Result<()> {
+        let group = |key| self.groups.group(key).expect("it is intact");
+        let mut orphans: Vec<_> =
+            mem::take(&mut self.companions).into_iter().map(|it| (it.0, Some(it.1))).collect();
+        // A read that fails only once must not decide what a group is, or that it is empty.
+        for key in orphans.iter().map(|it| it.0).chain(self.ownerless.iter().copied()) {
+            if read_from(&group(key), 0, |_, _| {})?.is_some() {
+                self.groups.retry_failed_reads(key).map_err(Error::from_log)?;
             }
         }
-        for id in self.damaged.keys() {
-            let Some(region) = self.table.remove(id) else { continue };
-            let companion = self.attached.remove(id).map(|companion| companion.group.key());
-            self.damaged_groups.extend(companion.into_iter().chain([region.group.key()]));
+        let mut headless = self.blank.clone();
+        for key in mem::take(&mut self.ownerless) {
+            if has_only_records(&group(key))? {
+                orphans.push((key, None));
+            } else {
+                headless.insert(key);
+                self.add_damage(key, key, Cause::LostWrites);
+                self.add_damage(key, key, Realignment::unlinked(self.groups, key));
+            }
+        }
+        let mut taken: HashSet<_> = self.attached.keys().copied().collect();
+        for (key, owner) in orphans {
+            let is_unused = |id: &u64| self.groups.group(*id).is_none();
+            let home =
+                owner.filter(|id| taken.insert(*id)).and_then(|id| match self.table.get(&id) {
+                    Some(region) => Some(region.group.key()),
+                    None => (headless.contains(&id) || is_unused(&id)).then_some(id),
+                });
+            let mut ids = (1..).map(|step| key.wrapping_add(step)).filter(is_unused);
+            let is_free = |id: &u64| !self.table.contains_key(id) && !self.damaged.contains_key(id);
+            let new_id = ids.find(is_free).expect("most ids are free");
+            let owners = (owner.is_some(), home);
+            let plan = Realignment::orphaned(self.groups, &group(key), owners, new_id)?;
+            self.add_damage(owner.unwrap_or(new_id), key, plan);
         }
         Ok(())
     }
@@ -226,16 +245,16 @@ impl Loader<'_> {
         }
         let header = Header::decode(&head).map(|(header, _)| header);
         let id = header.and_then(|header| header.id).unwrap_or(key);
-        if self.is_unaccepted(id, &reader) {
+        if has_lost_writes(&reader) {
             self.add_damage(id, key, Cause::LostWrites);
         }
         // A second group for one region is damage, like a head that cannot be decoded.
         let is_duplicate = self.table.contains_key(&id);
         let (Some(header), false) = (header, is_duplicate) else {
-            if !is_blank(&reader) {
-                self.add_damage(id, key, Cause::Other(FOREIGN.to_owned()));
-            } else if !self.is_unaccepted(id, &reader) {
+            if is_blank(&reader) {
                 self.blank.insert(key);
+            } else {
+                self.add_damage(id, key, Cause::Other(FOREIGN.to_owned()));
             }
             return None;
         };
@@ -252,10 +271,6 @@ impl Loader<'_> {
         Some(Replay::new(link, records, first))
     }
 
-    fn has_loss(&self, key: u64) -> bool {
-        self.groups.group(key).is_some_and(|group| has_lost_writes(&group))
-    }
-
     fn attach_companion(&mut self, id: u64, started: Replay) -> Result<()> {
         let key = started.link.key;
         if let Some(damage) = self.corrupt.remove(&key) {
@@ -264,99 +279,74 @@ impl Loader<'_> {
         }
         let other =
             || Cause::Other(format!("some of its key-values, in group {key}, are damaged or lost"));
-        let region = self.table[&id].clone();
-        let has_loss = has_lost_writes(&region.group) || self.has_loss(key);
+        let region = self.table[&id].group.clone();
+        let has_own_loss = self.groups.group(key).is_some_and(|group| has_lost_writes(&group));
+        let has_loss = has_own_loss || has_lost_writes(&region);
         if self.ownerless.remove(&key) {
-            self.accept(id, Some(key), Cause::LostWrites, [Step::Own(key, id)]);
+            self.add_damage(id, key, Realignment::owned(key, id));
         } else if self.companions.remove(&key).is_none() {
-            let cause = if has_loss { Cause::MixedValues } else { other() };
-            self.accept(id, None, cause, [Step::Link(region.group.key(), None)]);
+            let unlinked = Realignment::unlinked(self.groups, region.key());
+            self.add_damage(id, None, if has_loss { unlinked } else { other().into() });
             return Ok(());
         }
-        let head = head_of(&region.group.state()).into_owned();
+        let head = head_of(&region.state()).into_owned();
         let (companion, replay) = Companion::load(self.groups, started, records_of(&head))?;
         if !replay.is_current() && !has_loss && replay.skipped_count == 0 {
             // These can be another node's values.
             self.add_damage(id, key, other());
-        } else if let Some((cause, steps)) = realignment(&region, &companion, &replay, has_loss) {
-            self.accept(id, Some(key), cause, steps);
+        } else if has_loss || !replay.is_current() {
+            self.add_damage(id, key, Realignment::linked(self.groups, &region, &replay)?);
         }
         // The digest cannot show that the last batches are lost.
-        if self.is_unaccepted(id, &companion.group) {
+        if has_own_loss {
             self.add_damage(id, key, Cause::LostWrites);
         }
         self.attached.insert(id, Companion { map: replay.map, ..companion });
         Ok(())
     }
 
-    /// Queues `steps` if the resolution accepts the `cause`. Otherwise the region and its group `key`
-    /// are damaged.
-    fn accept(
-        &mut self,
-        region: u64,
-        key: Option<u64>,
-        cause: Cause,
-        steps: impl IntoIterator<Item = Step>,
-    ) {
-        if self.is_kept(region) && !matches!(cause, Cause::Other(_)) {
-            tracing::error!(region, "continuing with a damaged region: {cause}");
-            self.steps.extend(steps);
-        } else {
-            self.add_damage(region, key, cause);
-        }
+    /// Records a finding about a region, to which the group `key` belongs.
+    fn add_damage(&mut self, id: u64, key: impl Into<Option<u64>>, plan: impl Into<Realignment>) {
+        let damaged = self.damaged.entry(id).or_default();
+        damaged.plan.extend(plan.into());
+        damaged.groups.extend(key.into());
     }
 
-    fn add_damage(&mut self, region: u64, key: impl Into<Option<u64>>, cause: Cause) {
-        let known = self.damaged.entry(region).or_insert(Cause::LostWrites);
-        if !matches!(known, Cause::Other(_)) && cause > *known {
-            *known = cause;
-        }
-        self.damaged_groups.extend(key.into());
-    }
-
-    fn is_kept(&self, region: u64) -> bool {
-        self.resolution.accepts_loss && !self.resolution.discard.contains(&region)
-    }
-
-    fn is_unaccepted(&self, region: u64, log: &LogReader) -> bool {
-        has_lost_writes(log) && !self.is_kept(region)
-    }
-
-    /// The command that removes every damaged region, and after which the directory opens.
-    fn resolving_command(&self, dir: &str, may_lack_regions: bool) -> String {
-        let mut command = format!("hardlog-resolve {dir}");
-        if may_lack_regions || self.resolution.accepts_loss {
-            command.push_str(" --accept-loss");
-        }
-        // This includes those that are already to be discarded, or `--accept-loss` would keep them.
-        let ids: Vec<String> = self.damaged.keys().map(u64::to_string).collect();
-        if !ids.is_empty() {
-            let _ = write!(command, " --discard {}", ids.join(","));
-        }
-        command
+    /// The default log records the losses that no group can be named for.
+    fn may_lack_regions(&self) -> bool {
+        self.groups.default_log().is_ok_and(|log| has_lost_writes(&log.reader()))
     }
 
     /// Fails unless the configuration and the resolution cover everything that was found.
-    fn check(&mut self, config: &Config) -> Result<()> {
-        let dir = &config.dir;
-        let refuse = |why: &str| Err(Error::Corruption(format!("cannot open {dir}: {why}")));
-        // The default log records the losses that no group can be named for.
-        let default_log = self.groups.default_log().map_err(Error::from_log);
-        let may_lack_regions = default_log.as_ref().is_ok_and(|log| has_lost_writes(&log.reader()));
-        let command = self.resolving_command(dir, may_lack_regions);
-        let mut unresolved = self.damaged.clone();
-        unresolved.retain(|id, _| !self.resolution.discard.contains(id));
-        if !unresolved.is_empty() {
-            return refuse(&describe(&unresolved, dir, &command));
+    fn check(&mut self, config: &Config, operator: Operator<'_>) -> Result<()> {
+        let Resolution { discard, accepts_loss } = operator.resolution;
+        let dir = Path::new(&config.dir);
+        let refuse =
+            |why: &str| Err(Error::Corruption(format!("cannot open {}: {why}", printable(dir))));
+        let is_encrypted = self.groups.mode() == Mode::Encrypted;
+        let suggest = |start| Suggestion::new(start, dir).key(is_encrypted, operator.key_file);
+        let mut command = suggest("hardlog-resolve");
+        if self.may_lack_regions() || *accepts_loss {
+            command = command.flag("--accept-loss");
         }
-        let default_log = default_log?;
+        // This includes those that are already to be discarded, or `--accept-loss` would keep them.
+        let command = command.ids("--discard", self.damaged.keys().copied());
+        let is_covered =
+            |id, it: &Damaged| *accepts_loss && it.can_be_kept() || discard.contains(id);
+        let unresolved: Vec<_> = self.damaged.iter().filter(|it| !is_covered(it.0, it.1)).collect();
+        if !unresolved.is_empty() {
+            return refuse(&format!(
+                "{} replace the node, or, {REJOIN}, give up the damaged regions with {command}",
+                describe(&unresolved, suggest)
+            ));
+        }
+        let default_log = self.groups.default_log().map_err(Error::from_log)?;
         if !is_blank(&default_log.reader()) {
             return refuse("it holds a single log of another application; check the path");
         }
-        if may_lack_regions && !self.resolution.accepts_loss {
+        if has_lost_writes(&default_log.reader()) && !accepts_loss {
             return refuse(&format!(
-                "it has lost synced writes, and may lack whole regions and their votes; replace the \
-                 node, or, {REJOIN}, run `{command}`"
+                "{MAY_LACK_REGIONS}; replace the node, or, {REJOIN}, run {command}"
             ));
         }
         self.loss = self.loss.max(default_log.data_loss());
@@ -368,43 +358,34 @@ impl Loader<'_> {
         }
         Ok(())
     }
-}
 
-fn has_lost_writes(log: &LogReader) -> bool {
-    log.data_loss() > Some(DataLoss::UnprovenTail)
-}
-
-/// What a region loses, and needs, if its head may not describe its companion.
-fn realignment(
-    region: &Region,
-    companion: &Companion,
-    replay: &Replay,
-    has_loss: bool,
-) -> Option<(Cause, Vec<Step>)> {
-    let is_older = has_lost_writes(&region.group);
-    let lost_values = match replay.skipped_count {
-        0 => Cause::MixedValues,
-        count => Cause::LostValues { count, has_loss },
-    };
-    let earlier = replay.linked_end().filter(|(end, _)| is_older && *end < replay.indexes.end);
-    if let Some((end, is_whole)) = earlier {
-        let cause = if is_whole { Cause::LostWrites } else { lost_values };
-        return Some((cause, vec![Step::Truncate(companion.group.key(), end)]));
+    /// States every loss that [`Self::check`] has passed, and then discards or realigns the damaged
+    /// regions. Nothing else changes one. Returns whether the log has changed.
+    fn resolve(&mut self, operator: Operator<'_>) -> hardlog::Result<bool> {
+        if self.may_lack_regions() {
+            (operator.announce)(&format!("the directory is kept, although {MAY_LACK_REGIONS}"));
+        }
+        let (mut removed, mut kept) = (Vec::new(), Vec::new());
+        for (id, damaged) in mem::take(&mut self.damaged) {
+            if operator.resolution.discard.contains(&id) {
+                (operator.announce)(&format!("region {id} is removed with its entries and keys"));
+                removed.extend(damaged.groups);
+                removed.extend(self.table.remove(&id).map(|region| region.group.key()));
+                removed.extend(self.attached.remove(&id).map(|companion| companion.group.key()));
+            } else {
+                (operator.announce)(&format!("region {id} is kept: {}", damaged.describe()));
+                kept.push(damaged.plan);
+            }
+        }
+        let mut has_changed = !removed.is_empty();
+        if has_changed {
+            self.groups.remove_all(removed)?;
+        }
+        for plan in kept {
+            has_changed |= plan.apply(self.groups)?;
+        }
+        Ok(has_changed)
     }
-    // `clean::replace_damaged` then trims any unreadable entries.
-    let link = Step::Link(region.group.key(), companion.exact_link());
-    let suspect = first_suspect(&region.group).filter(|_| is_older);
-    if let Some(from) = suspect.filter(|_| replay.may_follow_replacement()) {
-        return Some((
-            Cause::LaterValues(from),
-            vec![Step::Truncate(region.group.key(), from), link],
-        ));
-    }
-    let cause = match replay.link.contents {
-        Contents::Exact { first, end, .. } if replay.indexes != (first..end) => Cause::MixedValues,
-        _ => lost_values,
-    };
-    (!replay.is_current()).then(|| (cause, vec![link]))
 }
 
 /// Whether a group stores nothing.
@@ -415,28 +396,28 @@ fn is_blank(reader: &LogReader) -> bool {
         && reader.metas().iter().all(|(_, _, value)| value.is_empty())
 }
 
-fn describe(damaged: &BTreeMap<u64, Cause>, dir: &str, command: &str) -> String {
+/// Describes the damaged regions, and the ways to keep them.
+fn describe(damaged: &[(&u64, &Damaged)], suggest: impl Fn(&'static str) -> Suggestion) -> String {
     let mut text = String::new();
-    for (at, (id, why)) in damaged.iter().enumerate() {
-        if at < DESCRIBED_MAX || !matches!(why, Cause::LostWrites | Cause::Other(_)) {
-            let _ = write!(text, "region {id} is damaged: {why}; ");
+    for (at, (id, region)) in damaged.iter().enumerate() {
+        if at < DESCRIBED_MAX || region.can_be_kept() && region.plan.causes != [Cause::LostWrites] {
+            let _ = write!(text, "region {id} is damaged: {}; ", region.describe());
         }
     }
     if damaged.len() > DESCRIBED_MAX {
         let _ = write!(text, "{} regions are damaged in all; ", damaged.len());
     }
-    if damaged.values().all(|cause| !matches!(cause, Cause::Other(_))) {
-        // Lost writes are recorded, so another repair would not bring those back.
-        if damaged.values().any(|cause| matches!(cause, Cause::LostValues { .. })) {
-            text.push_str("first try `wal-tool repair` with this node's backup as the replica; ");
-        }
-        let _ = write!(
-            text,
-            "their votes may be outdated, so keep them with `hardlog-resolve {dir} --accept-loss` \
-             only if they have no peers; otherwise"
-        );
-    } else {
-        let _ = write!(text, "run `wal-tool verify {dir}` and repair the log, or");
+    if !damaged.iter().all(|(_, region)| region.can_be_kept()) {
+        return format!("{text}run {} and repair the log, or", suggest("wal-tool verify"));
     }
-    format!("{text} replace the node, or, {REJOIN}, give up the damaged regions with `{command}`")
+    // Lost writes are recorded, so another repair would not bring those back.
+    let mut causes = damaged.iter().flat_map(|(_, region)| &region.plan.causes);
+    if causes.any(|cause| matches!(cause, Cause::LostValues(_))) {
+        text.push_str("first try `wal-tool repair` with this node's backup as the replica; ");
+    }
+    format!(
+        "{text}their votes may be outdated, so keep them with {} only if they have no peers; \
+         otherwise",
+        suggest("hardlog-resolve").flag("--accept-loss")
+    )
 }

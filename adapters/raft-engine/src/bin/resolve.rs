@@ -3,6 +3,7 @@
 use std::{
     ffi::OsString,
     io::{self, Write},
+    path::Path,
     process::ExitCode,
 };
 
@@ -13,7 +14,8 @@ const USAGE: &str = "\
 usage: hardlog-resolve DIR [options]
 
 Lets a damaged directory of hardlog-raft-engine open again, at the cost of data. Stop the node, and
-try `wal-tool repair` first. No region is changed unless the options cover all damage.
+try `wal-tool repair` first. No region is changed unless the options cover all damage. Without
+options, it shows what each region would lose, and with them what it has lost.
 
   --discard 7,8      remove these regions if they are damaged; each must then join its peers as a
                      new member
@@ -65,9 +67,12 @@ fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
         format!("cannot open {}: the engine takes only paths in UTF-8; rename it", dir.display())
     })?;
     let config = Config { dir, ..Config::default() };
-    let options = config.to_options().keys(command.key_file.map(MasterKey::from_file).transpose()?);
+    let key_file = command.key_file.as_deref().map(Path::new);
+    let options = config.to_options().keys(key_file.map(MasterKey::from_file).transpose()?);
     // The node's own configuration decides whether the directory becomes a compressed one.
-    Engine::resolve(config, options.compression(false), &command.resolution)?;
+    let options = options.compression(false);
+    let announce = |loss: &str| _ = writeln!(io::stdout(), "{loss}");
+    Engine::resolve_in_tool(config, options, &command.resolution, key_file, &announce)?;
     let _ = writeln!(io::stdout(), "The directory opens. Start the node.");
     Ok(())
 }

@@ -44,9 +44,10 @@ pub fn check(config: &Config, options: &Options) -> Result<Option<Forecast>> {
     let dir = &directories.main;
     if directories.is_committed() || directories.is_reverted() {
         return Err(Error::other(format!(
-            "cannot check {}: a conversion or a revert is unfinished; run `hardlog-import` with \
-             `--in-place` or `--revert` on it",
-            dir.display()
+            "cannot check {}: a conversion or a revert is unfinished; run {} or {}",
+            dir.display(),
+            directories.suggest("hardlog-import --in-place"),
+            directories.suggest("hardlog-import --revert")
         )));
     }
     if directories.find_unconverted()?.is_none() && directories.has_log()? {

@@ -1,6 +1,6 @@
 //! The calls that open an engine. `directory` and `convert` deal with raft-engine's files first.
 
-use std::{marker::PhantomData, sync::Arc};
+use std::{marker::PhantomData, path::Path, sync::Arc};
 
 use hardlog::{
     Groups, Options,
@@ -9,13 +9,17 @@ use hardlog::{
 
 use super::Engine;
 use crate::{
-    Config, Error, Resolution, Result, clean, directory::Directories, env::FileSystem, load::load,
-    originals::Originals, purge::Purger,
+    Config, Error, Resolution, Result, clean,
+    directory::Directories,
+    env::FileSystem,
+    load::{Operator, load},
+    originals::Originals,
+    purge::Purger,
 };
 
 impl Engine {
-    /// Opens the log in `cfg.dir`, or creates one. With the Cargo feature `convert`, it first
-    /// converts any files of raft-engine there.
+    /// Opens the log in `cfg.dir`, or creates one if the parent of that directory exists. With the
+    /// Cargo feature `convert`, it first converts any files of raft-engine there.
     ///
     /// # Errors
     /// `Corruption` if a region is damaged. `Other` if the configuration is invalid, the directory
@@ -33,15 +37,38 @@ impl Engine {
         Self::open_directory(cfg, adjust)
     }
 
-    /// Applies an operator's decision to a log that does not open because it is damaged. The
-    /// program `hardlog-resolve` calls this.
+    /// Applies an operator's decision to a log that does not open because it is damaged, as the
+    /// program `hardlog-resolve` does. It first logs what each region loses, as an error.
     ///
     /// # Errors
     /// `Corruption` if the resolution does not cover all damage; no region is changed then. `Other`
     /// if there is no log, or it is in use. `Io`.
     pub fn resolve(cfg: Config, options: Options, resolution: &Resolution) -> Result<()> {
-        let fs = Arc::new(DiskFs::new(&cfg.dir));
-        Self::open_on(fs, cfg, options.create_if_missing(false), resolution)?.close()
+        let announce = Operator::new(resolution).announce;
+        Self::resolve_in_tool(cfg, options, resolution, None, announce)
+    }
+
+    /// Like [`Engine::resolve`], but passes the losses to `announce`, and suggests commands with
+    /// this `key_file`.
+    ///
+    /// # Errors
+    /// As [`Engine::resolve`].
+    #[doc(hidden)]
+    pub fn resolve_in_tool(
+        cfg: Config,
+        options: Options,
+        resolution: &Resolution,
+        key_file: Option<&Path>,
+        announce: &dyn Fn(&str),
+    ) -> Result<()> {
+        let directories = Directories::only(cfg.dir.as_ref());
+        let fs: Arc<dyn Fs> = Arc::new(DiskFs::new(&cfg.dir));
+        let opened = Groups::open_on(Arc::clone(&fs), options.create_if_missing(false));
+        let (groups, _) = opened.map_err(Error::from_log)?;
+        let engine = Self::start(fs, groups, cfg, Operator { resolution, key_file, announce })?;
+        // A copy may lack the marker, and some applications would not even try to open it then.
+        directories.mark()?;
+        engine.close()
     }
 
     /// Opens a log on any file system, without regard to raft-engine's files. For tests.
@@ -56,7 +83,7 @@ impl Engine {
         resolution: &Resolution,
     ) -> Result<Self> {
         let (groups, _) = Groups::open_on(Arc::clone(&fs), options).map_err(Error::from_log)?;
-        Self::start(fs, groups, cfg, resolution)
+        Self::start(fs, groups, cfg, Operator::new(resolution))
     }
 }
 
@@ -78,7 +105,7 @@ impl<F: FileSystem> Engine<F> {
         crate::convert::at_open(&cfg, &options)?;
         #[cfg(not(feature = "convert"))]
         if let Some(file) = directories.find_unconverted()? {
-            return Err(directories.needs_conversion(&file));
+            return Err(directories.needs_conversion(&file, !options.master_keys().is_empty()));
         }
         if let Some(spill_dir) = &cfg.spill_dir {
             tracing::warn!(spill_dir, "spill-dir is not used; writes fail while `dir` is full");
@@ -86,13 +113,13 @@ impl<F: FileSystem> Engine<F> {
         let fs: Arc<dyn Fs> = Arc::new(DiskFs::new(&directories.main));
         let groups = match Groups::open_on(Arc::clone(&fs), options.clone()) {
             Err(hardlog::Error::NotALog { .. }) => {
-                directories.check_new()?;
+                directories.prepare_new()?;
                 create(Arc::clone(&fs), options)
             }
             opened => opened.map(|(groups, _)| groups),
         };
         let groups = groups.map_err(Error::from_log)?;
-        let mut engine = Self::start(fs, groups, cfg, &Resolution::default())?;
+        let mut engine = Self::start(fs, groups, cfg, Operator::new(&Resolution::default()))?;
         engine.originals = Some(Originals::of(&directories).share());
         if let Err(error) = directories.remove_leftovers() {
             tracing::warn!(%error, "unused files of raft-engine take space until the next open");
@@ -107,15 +134,15 @@ impl<F: FileSystem> Engine<F> {
         fs: Arc<dyn Fs>,
         groups: Groups,
         config: Config,
-        resolution: &Resolution,
+        operator: Operator<'_>,
     ) -> Result<Self> {
-        let store = load(groups, &config, resolution)?;
+        let store = load(groups, &config, operator)?;
         let purger = Purger::new(fs, &store)?;
         let engine =
             Self { config, store: Some(store), purger, originals: None, file_system: PhantomData };
         // Unless the damaged values are gone, the next open would need the resolution again.
         let failure = clean::replace_damaged(engine.store());
-        failure.filter(|_| resolution.accepts_loss).map_or(Ok(()), Err)?;
+        failure.filter(|_| operator.resolution.accepts_loss).map_or(Ok(()), Err)?;
         engine.store().remove_unused(1);
         Ok(engine)
     }

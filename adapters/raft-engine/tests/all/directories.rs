@@ -1,9 +1,14 @@
 //! Real directories: what an open creates, refuses and encrypts.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path, process::Command, sync::Arc};
 
-use hardlog::{Groups, Log, MasterKey, Options, internal::layout::RAFT_ENGINE_GUARD};
-use hardlog_raft_engine::{Config, Engine, Error, ReadableSize};
+use hardlog::{
+    Groups, Log, MasterKey, Options,
+    internal::layout::{RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER},
+};
+use hardlog_raft_engine::{
+    Config, Engine, Error, ReadableSize, Resolution, env::DefaultFileSystem,
+};
 
 use crate::model::{self, Model, append, put};
 
@@ -20,6 +25,7 @@ fn files(dir: &Path) -> Vec<std::path::PathBuf> {
 fn a_directory_has_one_engine_and_is_not_restarted_empty() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("a/raft");
+    fs::create_dir(home.path().join("a")).unwrap();
     let engine = Engine::open(config(&dir)).unwrap();
     let second = Engine::open(config(&dir));
     assert!(
@@ -33,6 +39,87 @@ fn a_directory_has_one_engine_and_is_not_restarted_empty() {
     assert!(error.contains("its log is missing"), "{error}");
     fs::remove_dir(dir.join(RAFT_ENGINE_GUARD)).unwrap();
     assert!(Engine::open(config(&dir)).unwrap().is_empty());
+}
+
+#[test]
+fn no_open_creates_the_parent_of_a_directory() {
+    let opens: [fn(Config) -> Result<(), Error>; 4] = [
+        |config| Engine::open(config).map(drop),
+        |config| Engine::open_with_options(config, |it| it.create_if_missing(true)).map(drop),
+        |config| Engine::open_with_file_system(config, Arc::new(DefaultFileSystem)).map(drop),
+        |config| {
+            Engine::resolve(config, Options::new().create_if_missing(true), &Resolution::default())
+        },
+    ];
+    // The other two are hidden, and are for tests and for `resolve`.
+    assert_eq!(
+        include_str!("../../src/engine/open.rs").matches("pub fn ").count(),
+        opens.len() + 2
+    );
+    for (open, is_spill) in opens.into_iter().flat_map(|open| [(open, false), (open, true)]) {
+        let home = tempfile::tempdir().unwrap();
+        let [present, missing] = ["raft", "volume/raft"].map(|it| config(&home.path().join(it)));
+        let config = match is_spill {
+            true => Config { spill_dir: Some(missing.dir), ..present.clone() },
+            false => missing,
+        };
+        assert!(open(config.clone()).is_err());
+        // An existing log does not need its `spill-dir`.
+        drop(Engine::open(present).unwrap());
+        assert_eq!(open(config).is_ok(), is_spill);
+        assert!(!home.path().join("volume").exists());
+    }
+}
+
+#[test]
+#[cfg(unix)]
+fn each_suggested_command_names_the_directory_and_the_key_when_it_is_pasted() {
+    let home = tempfile::tempdir().unwrap();
+    let [dir, key] = ["it's $(touch made)\n1", "a key"].map(|name| home.path().join(name));
+    fs::write(&key, "07".repeat(32)).unwrap();
+    fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    let keys = |options: Options| options.keys([MasterKey::from_file(&key).unwrap()]);
+    let engine = Engine::open_with_options(config(&dir), keys).unwrap();
+    Model::default().write(&engine, &[(7, put("vote", 1, 900))]);
+    drop(engine);
+    fs::write(dir.join("tmp/backup-copy"), "").unwrap();
+    fs::remove_file(dir.join(RAFT_ENGINE_MARKER)).unwrap();
+    let error = Engine::open_with_options(config(&dir), keys).unwrap_err().to_string();
+    assert_eq!(error.matches("--key-file KEY-FILE").count(), 2, "{error}");
+    let program = env!("CARGO_BIN_EXE_hardlog-resolve");
+    let output = Command::new(program).arg(&dir).arg("--key-file").arg(&key).output().unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    let paste = |command: &str| {
+        let script = format!("hardlog-resolve() {{ \"$0\" \"$@\"; }}; {command}");
+        let mut shell = Command::new("bash");
+        let output = shell.args(["-c", &script, program]).current_dir(&home).output().unwrap();
+        assert!(output.status.success(), "{command}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let outputs: Vec<_> = error.split('`').skip(1).step_by(2).map(paste).collect();
+    assert!(outputs[0].contains("region 7 is kept: it has lost synced writes"), "{outputs:?}");
+    assert!(outputs[0].contains("may lack whole regions"), "{outputs:?}");
+    assert!(!home.path().join("made").exists() && dir.join(RAFT_ENGINE_MARKER).is_file());
+}
+
+/// A path can enter a command only through `Suggestion`.
+#[test]
+fn no_message_builds_a_command_by_itself() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut paths = vec![root.join("src"), root.join("../import/src")];
+    while let Some(path) = paths.pop() {
+        if let Ok(entries) = fs::read_dir(&path) {
+            paths.extend(entries.map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        for start in ["hardlog-resolve ", "hardlog-import ", "wal-tool "] {
+            for (at, _) in text.match_indices(start) {
+                let command = text[at..].split(['`', '"']).next().unwrap();
+                assert!(!command.contains('{'), "{}: {command}", path.display());
+            }
+        }
+    }
 }
 
 #[test]

@@ -3,12 +3,15 @@
 //!
 //! Each seed writes a random history, and each fault damages it once. A key or an entry may be worse
 //! off only if the damage has hit its current copy, or if its older one was trimmed to free space.
-//! The open must say so first. `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
+//! Every later value that is intact stays too, unless it is in a head that returns with its entries,
+//! or follows their replacement. The open must state each loss first.
+//!
+//! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use hardlog::{
-    Groups, Index,
+    Groups, Index, Options,
     fs::{
         Dir,
         sim::{Rng, SimFs},
@@ -41,6 +44,12 @@ struct History {
     firsts: Vec<BTreeMap<u64, Index>>,
     /// The file and the offset of each batch that is still stored.
     places: BTreeMap<usize, (String, u64)>,
+}
+
+#[derive(Clone, Copy)]
+enum Then {
+    Reopen,
+    Purge,
 }
 
 fn stamp(number: usize) -> Vec<u8> {
@@ -109,30 +118,69 @@ fn firsts(disk: &SimFs) -> BTreeMap<u64, Index> {
 }
 
 impl History {
-    fn new(seed: u64) -> Self {
+    fn random(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let payloads = Payloads::colliding(seed);
-        let (disk, mut engine) = model::create(seed);
+        // The longest values make enough garbage for a trim.
+        let len_max = [700, 3000, 24_000][(seed % 3) as usize];
+        Self::new(seed, model::options(), 40 + rng.below(110), |_, model| {
+            let ops = random_batch(model, &payloads, len_max, &mut rng);
+            (ops, [Then::Reopen, Then::Purge, Then::Purge, Then::Purge].get(rng.below(50)).copied())
+        })
+    }
+
+    /// Each region gets many keys, and then stays quiet. Region 1 has an entry from the start, and
+    /// region 2 has one from the middle. With `moves`, the log then rewrites them all.
+    fn quiet(moves: bool) -> Self {
+        let payloads = Payloads::colliding(1);
+        // Only in the newest segment does no State repeat what a lost batch has saved.
+        let options =
+            if moves { model::options() } else { model::options().segment_size(256 << 10) };
+        Self::new(1, options, if moves { 100 } else { 60 }, |number, _| {
+            let (number, id) = (number as u64, number as u64 % 3);
+            let value = |len| payloads.incompressible(number, len);
+            if number > 60 {
+                let entry = Op::Append(vec![(number, value(20_000))]);
+                return (vec![(WITNESS, entry), (WITNESS, Op::Compact(number))], Some(Then::Purge));
+            }
+            let op = match number {
+                1 | 32 => Op::Append(vec![(1, value(200))]),
+                // The first key of a region stays in its head.
+                2..5 => Op::Put(format!("<key {id}/{number}>").into(), value(200)),
+                _ => Op::Put(format!("<key {id}/{number}>").into(), value(300)),
+            };
+            (vec![(id, op)], None)
+        })
+    }
+
+    /// Writes `count` batches, which `next` returns for their number and the regions before them.
+    fn new(
+        seed: u64,
+        options: Options,
+        count: usize,
+        mut next: impl FnMut(usize, &Model) -> (Vec<(u64, Op)>, Option<Then>),
+    ) -> Self {
+        let disk = SimFs::new(seed);
+        let created = options.create_if_missing(true);
+        let mut engine = model::open_with(&disk, created, &Resolution::default()).unwrap();
         let mut history = Self {
             disk,
             states: vec![Model::default()],
             firsts: vec![[].into()],
             places: [].into(),
         };
-        // The longest values make enough garbage for a trim.
-        let len_max = [700, 3000, 24_000][(seed % 3) as usize];
-        for number in 1..=40 + rng.below(110) {
+        for number in 1..=count {
             let mut model = history.states[number - 1].clone();
-            let mut ops = random_batch(&model, &payloads, len_max, &mut rng);
+            let (mut ops, then) = next(number, &model);
             ops.push((WITNESS, Op::Put("number".into(), stamp(number))));
             model.write(&engine, &ops);
-            match rng.below(50) {
-                0 => {
+            match then {
+                Some(Then::Reopen) => {
                     engine.close().unwrap();
                     engine = model::open(&history.disk).unwrap();
                 }
-                1..4 => drop(engine.purge_expired_files().unwrap()),
-                _ => {}
+                Some(Then::Purge) => drop(engine.purge_expired_files().unwrap()),
+                None => {}
             }
             history.states.push(model);
             history.firsts.push(firsts(&history.disk));
@@ -234,6 +282,8 @@ struct Case<'a> {
     hit: &'a [u8],
     /// The part of the open's error message that describes it.
     warning: &'a str,
+    /// The values of the regions that the open has announced as new ones.
+    apart: &'a [Vec<u8>],
     /// Whether its companion was trimmed after the first damaged batch.
     is_trimmed: bool,
 }
@@ -251,6 +301,25 @@ impl Case<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The last value of a key stays if it is intact, and the open names every other outcome.
+    fn check_intact_keys(&self) -> Result<(), String> {
+        let last = &self.states[self.states.len() - 1].values;
+        let may_return = !self.states[0].entries.is_empty();
+        let mut dropped_count = 0;
+        for (key, value) in last.iter().filter(|it| self.found.values.get(it.0) != Some(it.1)) {
+            let is_in_head = value.len() < 256 && may_return;
+            if find(self.hit, value).is_none() && !is_in_head && !self.apart.contains(value) {
+                dropped_count += 1;
+                if dropped_count > number_after(self.warning, "cannot keep the last ").unwrap_or(0)
+                {
+                    return Err(format!("the intact value of {} is gone", key.escape_ascii()));
+                }
+            }
+        }
+        let is_stated = *last == self.found.values || self.warning.contains(" keys");
+        is_stated.then_some(()).ok_or("its keys have changed without a warning".to_owned())
     }
 
     fn check_entries(&self) -> Result<(), String> {
@@ -299,7 +368,7 @@ impl Case<'_> {
     }
 
     /// A region returns to one moment if a batch of the newest segment is lost, unless it has since
-    /// dropped the entries or the values of that time.
+    /// dropped the entries or the values of that time, or the open says that it keeps later values.
     fn check_return(&self) -> Result<(), String> {
         let before = &self.states[0].entries;
         let keeps = |entry| self.states.iter().all(|state| state.entries.contains(entry));
@@ -308,11 +377,16 @@ impl Case<'_> {
             state.values == self.found.values
                 && self.found.entries.iter().all(|it| state.entries.contains(it))
         };
-        if self.is_trimmed || is_moved || !before.iter().any(keeps) {
+        let is_mixed = self.warning.contains("not those of one moment");
+        if self.is_trimmed || is_moved || is_mixed || !before.iter().any(keeps) {
             return Ok(());
         }
         self.states.iter().any(is_same).then_some(()).ok_or("it is of no moment".to_owned())
     }
+}
+
+fn number_after(text: &str, words: &str) -> Option<u64> {
+    text.split_once(words)?.1.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
 fn check(history: &History, disk: &SimFs, name: &str, damage: Range<u64>) -> Result<(), String> {
@@ -320,8 +394,13 @@ fn check(history: &History, disk: &SimFs, name: &str, damage: Range<u64>) -> Res
     let is_one_header = damage.end - damage.start == HEADER_LEN;
     let (before, hit) = history.locate(name, damage);
     let (engine, warning) = follow_advice(disk)?;
-    if let Some(id) = engine.raft_groups().into_iter().find(|id| *id > WITNESS) {
-        return Err(format!("region {id} was never written"));
+    let mut apart = Vec::new();
+    for id in engine.raft_groups().into_iter().filter(|id| *id > WITNESS) {
+        let phrases = [format!("the new region {id}"), format!("{id} is damaged: it is new")];
+        if !phrases.iter().any(|phrase| warning.contains(phrase)) {
+            return Err(format!("region {id} was never written"));
+        }
+        apart.extend(model::values(&engine, id).into_values());
     }
     for id in REGIONS {
         let region = |state: &Model| state.0.get(&id).cloned().unwrap_or_default();
@@ -334,10 +413,15 @@ fn check(history: &History, disk: &SimFs, name: &str, damage: Range<u64>) -> Res
         let firsts = history.firsts[before.saturating_sub(1)..].iter().map(|it| it.get(&id));
         let firsts: Vec<_> = firsts.skip_while(Option::is_none).collect();
         let is_trimmed = firsts.windows(2).any(|pair| pair[0] != pair[1]);
-        let warning = own.unwrap_or_default();
-        let case = Case { states, past, found, hit: &hit, warning, is_trimmed };
+        // Beyond the first regions, the error only lists those that have merely lost writes.
+        let mut listed = warning.split("--discard ").skip(1).flat_map(|it| it.split([',', '`']));
+        let is_listed = listed.any(|it| it == id.to_string());
+        let warning =
+            own.or(is_listed.then_some("it may lack changes of keys")).unwrap_or_default();
+        let case = Case { states, past, found, hit: &hit, warning, apart: &apart, is_trimmed };
         let returned = if is_newest && is_one_header { case.check_return() } else { Ok(()) };
         let checked = case.check_keys().and(case.check_entries()).and(case.check_replacements());
+        let checked = checked.and(case.check_intact_keys());
         checked.and(returned).map_err(|why| format!("region {id}: {why}, after \"{warning}\""))?;
     }
     Ok(())
@@ -349,7 +433,7 @@ fn the_advice_keeps_what_preceded_the_damage_in_random_histories() {
     let mut failures = Vec::new();
     let mut count = 0;
     for seed in first..first + setting("HARDLOG_ROUNDS", budget(3, 24)) {
-        let history = History::new(seed);
+        let history = History::random(seed);
         let mut rng = Rng::new(seed);
         let segments = segments(&history.disk);
         for round in 0..budget(12, 24) {
@@ -381,4 +465,34 @@ fn the_advice_keeps_what_preceded_the_damage_in_random_histories() {
         }
     }
     assert!(failures.is_empty(), "{} of {count}:\n{}", failures.len(), failures.join("\n"));
+}
+
+#[test]
+fn quiet_regions_keep_their_intact_keys_after_the_loss_of_any_sector_or_segment() {
+    let mut failures = Vec::new();
+    for moves in [false, true] {
+        let history = History::quiet(moves);
+        let segments = segments(&history.disk);
+        for (at, evidence::Segment { name, headers, .. }) in segments.iter().enumerate() {
+            let bytes = history.disk.read_file(Dir::Root, name).unwrap();
+            let batches =
+                headers.iter().filter(|it| find(&bytes[it.at..it.end], b"<key").is_some());
+            let sectors = batches.filter(|it| !it.state).map(|it| it.at as u64 / 512 * 512);
+            let mut damages: Vec<_> = sectors.map(|start| start..start + 512).collect();
+            damages.dedup();
+            damages.extend((at + 1 < segments.len()).then_some(0..u64::MAX));
+            for damage in damages {
+                let mut disk = history.disk.kill_image();
+                if damage.end == u64::MAX {
+                    disk = Fault { dir: Dir::Root, name: name.clone(), kind: Kind::Deleted }
+                        .apply(&disk);
+                } else {
+                    disk.zero(Dir::Root, name, damage.start..damage.end.min(bytes.len() as u64));
+                }
+                let checked = check(&history, &disk, name, damage.clone());
+                failures.extend(checked.err().map(|why| format!("{name}, {damage:?}: {why}")));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

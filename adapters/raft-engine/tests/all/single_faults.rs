@@ -6,13 +6,14 @@
 use std::sync::{Arc, mpsc::channel};
 
 use hardlog::{
-    EntryId, Index,
+    Class, EntryId, Groups, Index,
     fs::{
         Dir,
         sim::{Model as Disk, Rng, SimFs},
     },
-    repair::{ApplyOptions, RepairOptions},
+    repair::{ApplyOptions, RepairOptions, RepairRequest},
 };
+use hardlog_adapter_core::key_values::OWNER_SLOT;
 use hardlog_effort::{budget, payloads::Payloads};
 use hardlog_raft_engine::{Engine, Error, Resolution};
 
@@ -144,6 +145,11 @@ fn repaired_from(
 
 /// Zeroes the bytes around the start of `stored`, and repairs all groups.
 fn zero_and_repair(disk: &SimFs, stored: &[u8], before: u64, after: u64) {
+    zero(disk, stored, before, after);
+    apply(disk, &RepairOptions::default().for_group(None).cut_groups(|_, _| true));
+}
+
+fn zero(disk: &SimFs, stored: &[u8], before: u64, after: u64) {
     let found = disk.names(Dir::Root).into_iter().find_map(|name| {
         let at =
             disk.read_file(Dir::Root, &name)?.windows(stored.len()).position(|it| it == stored);
@@ -151,7 +157,9 @@ fn zero_and_repair(disk: &SimFs, stored: &[u8], before: u64, after: u64) {
     });
     let (name, at) = found.unwrap();
     disk.zero(Dir::Root, &name, at - before..at + after);
-    let request = RepairOptions::default().for_group(None).cut_groups(|_, _| true);
+}
+
+fn apply(disk: &SimFs, request: &RepairRequest<'_>) {
     let plan = request.plan(disk).unwrap();
     let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(Index::MAX));
     let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
@@ -198,9 +206,19 @@ fn a_region_returns_to_its_entries_and_keys_before_a_lost_batch() {
         (vec![long("b", 1), sealed(1)], vec![], vec![sealed(6)]),
     ] {
         let what = format!("{} {} {}", earlier.len(), lost.len(), later.len());
+        let has_companion = !earlier.is_empty();
+        // A deletion is short, so it stays in the head.
+        let later_count = later.iter().filter(|(_, op)| matches!(op, Op::Put(..))).count();
         let (disk, before) = repaired(earlier, lost, later);
-        assert!(refusal(&disk).contains("it has lost synced writes;"), "{what}");
-        assert!(accept(&disk) == before, "{what}");
+        let (error, mut found) = (refusal(&disk), accept(&disk));
+        assert!(error.contains("it has lost synced writes,"), "{what}");
+        let stated = format!("{later_count} intact changes of its keys");
+        assert_eq!(error.contains(&stated), later_count > 0, "{what}: {error}");
+        if !has_companion && later_count > 0 {
+            let (id, apart) = found.0.pop_last().unwrap();
+            assert!(error.contains(&format!("new region {id};")) && apart.values.len() == 2);
+        }
+        assert!(found == before, "{what}");
     }
 }
 
@@ -211,7 +229,7 @@ fn a_region_whose_values_cannot_return_keeps_its_entries_unless_they_were_replac
     let value = |id| Payloads::colliding(1).distinct(id, 100_000);
     let sealed = |id| (REGION, Op::Put("a".into(), value(id)));
     for (from, why, kept) in
-        [(10, "may have replaced its entries from 1 on", 0), (21, "not all of its values", 20)]
+        [(10, "may have replaced its entries from 1 on", 0), (21, "not those of one moment", 20)]
     {
         let (disk, _) = repaired_from(
             from,
@@ -236,6 +254,53 @@ fn a_repair_keeps_the_values_after_a_lost_batch_of_a_region_without_entries() {
     Client::close(engine);
     zero_and_repair(&disk, &[201; 1500], 40, 0);
     assert!(refusal(&disk).contains("cannot be read in 1 of its records"));
+    assert!(accept(&disk) == expected);
+}
+
+#[test]
+fn a_region_whose_entries_were_not_replaced_keeps_its_later_values() {
+    let later = vec![long("b", 2), long("state", 2), (REGION, put("c", 2, 300))];
+    let (disk, before) = repaired_from(21, vec![long("a", 1), long("b", 1)], vec![], later.clone());
+    let mut expected = before;
+    expected.apply(&later);
+    assert!(refusal(&disk).contains("older or newer values"));
+    assert!(accept(&disk) == expected);
+}
+
+#[test]
+fn values_that_have_lost_every_trace_of_their_region_become_a_new_one() {
+    let (disk, engine) = model::create(1);
+    write(&engine, [put("a", 201, 400)]);
+    let first = model::companions(&disk)[0].0;
+    Client::close(engine);
+    // Release 0.2.0 names the owner only in the first batch.
+    let (groups, _) = Groups::open_on(Arc::new(disk.clone()), model::options()).unwrap();
+    let key = first.wrapping_add(100);
+    let mut log = groups.add(key).unwrap();
+    log.save_meta(OWNER_SLOT, Class::Ordered, &[202; 8]).unwrap();
+    log.append_commands(0, [&b"\x01k\x02v"[..]]).unwrap();
+    drop(log);
+    groups.close().unwrap();
+    zero_and_repair(&disk, &[202; 8], 0, 8);
+    let id = key.wrapping_add(1);
+    assert!(refusal(&disk).contains(&format!("region {id} is damaged: it is new")));
+    let found = accept(&disk);
+    assert!(found.0[&id].values[&b"k"[..]] == b"v" && found.0[&REGION].values.len() == 1);
+}
+
+#[test]
+fn a_backup_that_ends_before_the_damage_costs_no_later_value() {
+    let (disk, engine) = model::create(1);
+    let mut expected = model::Model::default();
+    expected.write(&engine, &[long("a", 1)]);
+    let backup = disk.kill_image();
+    write(&engine, [put("a", 201, 1500)]);
+    expected.write(&engine, &[long("b", 2)]);
+    Client::close(engine);
+    let key = model::companions(&disk)[0].0;
+    zero(&disk, &[201; 1500], 0, 40);
+    let options = RepairOptions { replica: Some(&backup), ..RepairOptions::default() };
+    apply(&disk, &options.for_group(Some(key)));
     assert!(accept(&disk) == expected);
 }
 
@@ -269,7 +334,7 @@ fn a_region_that_has_lost_its_first_write_keeps_its_later_entries() {
     let expected = model::Model::read(&engine);
     Client::close(engine);
     zero_and_repair(&disk, b"first leader", 60, 0);
-    assert!(refusal(&disk).contains("region 7 is damaged: it has lost synced writes;"));
+    assert!(refusal(&disk).contains("region 7 is damaged: it has lost synced writes,"));
     assert!(accept(&disk) == expected);
 }
 
