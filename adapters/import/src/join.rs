@@ -21,9 +21,8 @@ use std::{
 use hardlog::{
     Batch, Entry, Groups, Log, Options, RecoveryReport,
     backup::backup,
-    fs::{Dir, DiskFs, Fs},
-    internal::layout::BACKUP_MARKER,
-    internal::printable,
+    fs::DiskFs,
+    internal::{printable, unmark_copy},
 };
 use hardlog_adapter_core::loss::Loss;
 use hardlog_raft_engine::convert::source::lock;
@@ -46,7 +45,7 @@ pub fn join_logs(from: &Path, to: &Path) -> Result<Vec<Group>> {
     join_logs_with(from, to, &ImportOptions::new(None))
 }
 
-/// As [`join_logs`], with the options for compression and encryption. The others are ignored.
+/// As [`join_logs`], with the options for a move, compression and encryption. The others are ignored.
 ///
 /// # Errors
 /// As [`join_logs`]. `WouldDecrypt` if a log is encrypted and `options` has neither `key` nor
@@ -102,7 +101,7 @@ fn join_into(
     if imported.is_empty() {
         return Err(Error::Refused { refused, imported });
     }
-    publish(&built, to)?;
+    publish(&built, to, options)?;
     fs::remove_dir(partial).map_err(|e| io_error(partial, e))?;
     if refused.is_empty() { Ok(imported) } else { Err(Error::Refused { refused, imported }) }
 }
@@ -161,7 +160,7 @@ fn open_copy(
     let to = DiskFs::new(copy);
     if !backup(&DiskFs::new(dir), &to, &mut |_| {}).map_err(group_error)?.report.is_backup_copy {
         // The log is idle, so this copy lacks none of its votes.
-        to.unlink(Dir::Tmp, BACKUP_MARKER).map_err(|e| io_error(copy, e))?;
+        unmark_copy(&to).map_err(group_error)?;
     }
     // Only an encrypted log accepts keys, and only such a log fails without them.
     let opened = match Log::open(copy, Options::new()) {

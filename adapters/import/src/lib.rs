@@ -16,6 +16,9 @@
 //! INVARIANT: TO appears only after every new log has been closed, reopened and compared with the
 //! source. A failed run removes `TO.partial`; only a killed run leaves it.
 //!
+//! INVARIANT: FROM stays usable, so `publish` marks each log in TO as a copy, which refuses to vote,
+//! unless the caller declares a move.
+//!
 //! INVARIANT: a group is copied completely or not at all, because a node must not lose its vote or
 //! an acknowledged entry. An inconsistent group fails the import. A group for which raft-engine
 //! lacks required data is skipped and reported, and the others are copied.
@@ -31,7 +34,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{MasterKey, Options, internal::printable};
+use hardlog::{
+    MasterKey, Options,
+    fs::DiskFs,
+    internal::{location::has_segment, mark_as_copy, printable, unmark_copy},
+};
 use hardlog_adapter_core::migration::access;
 use hardlog_raft_engine::convert::SourceError;
 pub use join::{join_logs, join_logs_with};
@@ -48,7 +55,7 @@ const PARTIAL: &str = ".partial";
 pub struct Plan {
     /// The raft-engine directory. Its node must be stopped.
     pub from: PathBuf,
-    /// A directory that is missing or empty.
+    /// A directory that is missing or empty. Its parent must exist.
     pub to: PathBuf,
     /// The key and format of each group's hard state.
     pub state: StateKey,
@@ -81,6 +88,9 @@ pub struct ImportOptions {
     pub source_keys: Vec<MasterKey>,
     /// For [`join_logs_with`] and [`revert`]: allows an unencrypted copy of an encrypted log.
     pub plaintext: bool,
+    /// Lets the new logs vote. The source must never run again, because the two could vote
+    /// differently in one term. [`convert_in_place`] and [`revert`] retire their source themselves.
+    pub is_move: bool,
 }
 
 impl ImportOptions {
@@ -98,6 +108,7 @@ impl ImportOptions {
             compression: false,
             source_keys: Vec::new(),
             plaintext: false,
+            is_move: false,
         }
     }
 
@@ -146,7 +157,7 @@ pub enum Error {
         /// The error from the log or the adapter.
         source: hardlog_raft_rs::Error,
     },
-    /// The directory for all groups could not be created, opened or closed.
+    /// The directory of a new log could not be created, opened, closed or marked.
     #[error("{}: {source}", printable(path))]
     Groups {
         /// The directory.
@@ -338,6 +349,10 @@ fn with_partial_dir<T>(
         }
     }
     check_outside(to, from)?;
+    if let Err(e) = fs::metadata(parent_of(to)) {
+        let why = format!("cannot use its parent: {e}; mount the volume, or create the parent");
+        return Err(io_error(to, io::Error::new(e.kind(), why)));
+    }
     let done = work(&partial);
     if done.is_err() {
         // A partial copy is useless, and may be the reason why the disk is full.
@@ -388,7 +403,7 @@ fn import_into(
         partial.to_owned()
     };
     if should_publish {
-        publish(&built, &plan.to)?;
+        publish(&built, &plan.to, options)?;
     }
     if built != partial || !should_publish {
         fs::remove_dir(partial).map_err(|e| io_error(partial, e))?;
@@ -415,12 +430,21 @@ fn create_log_dir(dir: &Path, target: &Path) -> Result<()> {
     access::create_log_dir(dir, target).map_err(|e| io_error(dir, e))
 }
 
-/// Renames the finished directory to `to`, durably.
-fn publish(partial: &Path, to: &Path) -> Result<()> {
-    let parent = match to.parent() {
-        Some(parent) if parent != Path::new("") => parent,
-        _ => Path::new("."),
+fn parent_of(dir: &Path) -> &Path {
+    dir.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
+}
+
+/// Decides whether the finished logs may vote, and renames their directory to `to`, durably.
+fn publish(partial: &Path, to: &Path, options: &ImportOptions) -> Result<()> {
+    let logs = match has_segment(partial) {
+        true => vec![partial.to_owned()],
+        false => entries(partial)?.iter().map(|name| partial.join(name)).collect(),
     };
+    for path in logs {
+        let fs = DiskFs::new(&path);
+        let marked = if options.is_move { unmark_copy(&fs) } else { mark_as_copy(&fs).map(drop) };
+        marked.map_err(|source| Error::Groups { path, source })?;
+    }
     let sync = |dir: &Path| {
         let opened = fs::File::open(dir);
         opened.and_then(|dir| dir.sync_all()).map_err(|e| io_error(dir, e))
@@ -430,7 +454,7 @@ fn publish(partial: &Path, to: &Path) -> Result<()> {
     // logs were synced when they were closed.
     sync(partial)?;
     fs::rename(partial, to).map_err(|e| io_error(to, e))?;
-    sync(parent)
+    sync(parent_of(to))
 }
 
 fn entries(dir: &Path) -> Result<Vec<String>> {

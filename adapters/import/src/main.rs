@@ -35,9 +35,13 @@ SPILL is `--spill-dir DIR` if the node's configuration has a spill-dir, and othe
 `--no-spill-dir`. The newest data may be there, and nothing in the main directory shows that.";
 
 const EXIT_STATUS: &str = "\
-Exit status: 0 all groups were imported, 1 nothing was imported, 2 invalid arguments,
-3 some groups were skipped and are listed. --check exits with 1 if a DIR will not convert, or
+Exit status: 0 everything was imported, 1 nothing was imported, 2 invalid arguments,
+3 some groups or keys were not copied, and are listed. --check exits with 1 if a DIR will not convert, or
 space may be short.";
+
+const MOVE_HINT: &str = "\
+TO is a copy, and refuses to vote, because FROM still can. If it replaces FROM, which then never runs \
+again, delete TO, and repeat this command with --move.";
 
 /// Copies each group of the raft-engine directory FROM into a separate log, TO/GROUP, and verifies
 /// it. TO must be missing or empty. Stop the node that owns FROM first; FROM is only read.
@@ -67,6 +71,9 @@ struct Args {
     /// interrupted. An encrypted log needs --key-file and --plaintext.
     #[arg(long, group = "form")]
     revert: bool,
+    /// Let TO vote. FROM must never run again, because the two could vote differently in one term.
+    #[arg(long = "move", conflicts_with_all = ["in_place", "check", "revert"])]
+    is_move: bool,
     /// The node's spill-dir.
     #[arg(long, value_name = "DIR")]
     spill_dir: Vec<PathBuf>,
@@ -129,6 +136,7 @@ fn main() -> ExitCode {
     };
     log_conversion(if matches.contains_id("form") { LevelFilter::INFO } else { LevelFilter::WARN });
     let (from, to) = (&args.dirs[0], &args.dirs[args.dirs.len() - 1]);
+    let mut skipped_count = 0_u64;
     let result = match args {
         Args { logs: true, .. } => join_logs_with(from, to, &options),
         Args { regions: true, .. } => {
@@ -139,21 +147,21 @@ fn main() -> ExitCode {
         Args { check: true, .. } => {
             return check_all(&sources, options).unwrap_or(ExitCode::FAILURE);
         }
-        _ => import_reporting(&args.plan(), &options, &mut warn_skipped),
+        _ => import_reporting(&args.plan(), &options, &mut |group, key| {
+            skipped_count += 1;
+            warn_skipped(group, key);
+        }),
+    };
+    let (imported, refused) = match result {
+        Ok(groups) => (groups, Vec::new()),
+        Err(Error::Refused { refused, imported }) if !imported.is_empty() => (imported, refused),
+        Err(error) => return fail(&error),
     };
     // A failure to print does not change the outcome of the import.
-    match result {
-        Ok(groups) => {
-            let _ = table(&groups);
-            ExitCode::SUCCESS
-        }
-        Err(Error::Refused { refused, imported }) if !imported.is_empty() => {
-            let _ = table(&imported);
-            let _ = print_skipped(&refused);
-            ExitCode::from(3)
-        }
-        Err(error) => fail(&error),
-    }
+    let _ = table(&imported);
+    let _ = print_skipped(&refused, skipped_count);
+    hint_at_move(&args);
+    if refused.is_empty() && skipped_count == 0 { ExitCode::SUCCESS } else { ExitCode::from(3) }
 }
 
 /// Prints the progress and the warnings of a conversion or a revert.
@@ -184,7 +192,16 @@ fn report(args: &Args, result: Result<Option<Summary>, Error>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    if args.regions {
+        hint_at_move(args);
+    }
     ExitCode::SUCCESS
+}
+
+fn hint_at_move(args: &Args) {
+    if !args.is_move {
+        let _ = writeln!(io::stderr(), "{MOVE_HINT}");
+    }
 }
 
 /// Prints the forecast for each directory, and then the space for each volume.
@@ -290,6 +307,7 @@ impl Args {
         options.compression = self.compression;
         options.plaintext = self.plaintext;
         options.together = self.together;
+        options.is_move = self.is_move;
         options.committed.clone_from(&self.committed);
         Ok(options)
     }
@@ -331,12 +349,17 @@ fn warn_skipped(group: u64, key: &[u8]) {
     );
 }
 
-fn print_skipped(refused: &[Refusal]) -> io::Result<()> {
+fn print_skipped(refused: &[Refusal], key_count: u64) -> io::Result<()> {
     let mut out = io::stderr().lock();
     for Refusal { group, why } in refused {
         writeln!(out, "group {group}: {why}")?;
     }
-    writeln!(out, "{} groups were not imported", refused.len())
+    for (count, what) in [(refused.len() as u64, "groups"), (key_count, "keys")] {
+        if count > 0 {
+            writeln!(out, "{count} {what} were not imported")?;
+        }
+    }
+    Ok(())
 }
 
 fn table(groups: &[Group]) -> io::Result<()> {

@@ -13,7 +13,8 @@ use crate::{
 };
 
 /// Copies every region of `from`, with all key-values and entries of any type, into the missing or
-/// empty directory `to`, and verifies the copy. `from` is only read.
+/// empty directory `to`, and verifies the copy. `from` is only read, so the copy opens only with
+/// [`ImportOptions::is_move`].
 ///
 /// # Errors
 /// `NotEmpty`, `InSource`, `Conversion`, `Io`. `to` is then unchanged.
@@ -24,7 +25,7 @@ pub fn copy_regions(from: &Path, to: &Path, options: &ImportOptions) -> Result<S
         let copied = convert::copy(&config(from, options)?, partial, partial, &target(options));
         let summary = copied.map_err(Error::Conversion)?;
         convert::guard(partial).map_err(Error::Conversion)?;
-        publish(partial, to).map(|()| summary)
+        publish(partial, to, options).map(|()| summary)
     })
 }
 

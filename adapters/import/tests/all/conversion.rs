@@ -224,7 +224,7 @@ fn the_program_copies_entries_of_any_type_and_every_key() {
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };
     let copied = (0, "2 regions, 4 entries and 1 keys copied and verified\n".to_owned());
-    assert_eq!(run("--regions from to --key-file key --no-spill-dir"), copied);
+    assert_eq!(run("--regions from to --key-file key --no-spill-dir --move"), copied);
     assert_eq!(run("--in-place from --spill-dir mistyped").0, 1);
     assert_eq!(run("--in-place from --key-file key --no-spill-dir"), copied);
     assert_eq!(

@@ -24,7 +24,8 @@ fn with_keys() -> TempDir {
 /// Returns the program's exit status and standard error.
 fn run(dir: &TempDir, arguments: &str) -> (i32, String) {
     let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-import"));
-    let output = program.current_dir(dir).args(arguments.split_whitespace()).output().unwrap();
+    let output =
+        program.current_dir(dir).arg("--move").args(arguments.split_whitespace()).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 

@@ -1,9 +1,9 @@
 //! Test fixtures for writing a raft-engine directory and importing it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hardlog::fs::sim::Rng;
-use hardlog_import::{Plan, StateKey};
+use hardlog_import::{Group, ImportOptions, Plan, Result, StateKey, import_with};
 use hardlog_raft_rs::raft::eraftpb::{Entry, EntryType, HardState};
 use protobuf::{CodedOutputStream, Message};
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
@@ -90,6 +90,17 @@ pub(crate) fn plan(from: &Path, to: &Path) -> Plan {
         members_key: Some(b"members".to_vec()),
         voters: vec![1, 2],
     }
+}
+
+/// The options for logs that may vote.
+pub(crate) fn moving(spill_dir: Option<PathBuf>) -> ImportOptions {
+    let mut options = ImportOptions::new(spill_dir);
+    options.is_move = true;
+    options
+}
+
+pub(crate) fn import(plan: &Plan, spill_dir: Option<PathBuf>) -> Result<Vec<Group>> {
+    import_with(plan, &moving(spill_dir))
 }
 
 pub(crate) fn logger() -> slog::Logger {

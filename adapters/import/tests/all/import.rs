@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 use hardlog::{Groups, Log, Options};
-use hardlog_import::{Committed, Error, ImportOptions, import, import_with};
+use hardlog_import::{Committed, Error, import_with};
 use hardlog_raft_rs::{
     LogStorage,
     raft::{
@@ -14,7 +14,9 @@ use hardlog_raft_rs::{
 use protobuf::Message;
 use raft_engine::Engine;
 
-use crate::fixtures::{append, entry, hard_state, local_state, logger, open, plan, put};
+use crate::fixtures::{
+    append, entry, hard_state, import, local_state, logger, moving, open, plan, put,
+};
 
 /// Writes a compacted group of 3000 entries, a group with a replaced tail, a small group, and a
 /// store-level record. Returns the expected entries of each group.
@@ -46,7 +48,7 @@ fn every_group_is_imported_as_a_log_that_raft_rs_can_start_from() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("engine"), dir.path().join("logs"));
     let expected = written(&from);
-    let mut options = ImportOptions::new(None);
+    let mut options = moving(None);
     options.committed = vec![Committed { group: Some(11), index: 5, term: 5 }];
     let groups = import_with(&plan(&from, &to), &options).unwrap();
     let found: Vec<_> = groups.iter().map(|g| (g.id, g.first, g.last)).collect();
@@ -119,7 +121,7 @@ fn the_logs_get_the_owner_of_the_target() {
         // Only root can give a directory away.
         let _ = chown(&to, Some(61_234), Some(61_234));
         let owner = to.metadata().unwrap().uid();
-        let mut options = ImportOptions::new(None);
+        let mut options = moving(None);
         options.committed = vec![Committed { group: Some(11), index: 5, term: 5 }];
         options.together = together;
         import_with(&plan(&from, &to), &options).unwrap();
@@ -134,7 +136,7 @@ fn all_groups_go_into_one_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("engine"), dir.path().join("store"));
     let expected = written(&from);
-    let mut options = ImportOptions::new(None);
+    let mut options = moving(None);
     options.committed = vec![Committed { group: Some(11), index: 5, term: 5 }];
     options.together = true;
     let imported = import_with(&plan(&from, &to), &options).unwrap();
@@ -233,7 +235,7 @@ fn a_group_whose_last_committed_entry_was_compacted_needs_its_term() {
     assert_eq!(fs::read_dir(&to).unwrap().count(), 1, "only one group is imported");
 
     fs::remove_dir_all(&to).unwrap();
-    let mut options = ImportOptions::new(None);
+    let mut options = moving(None);
     options.committed = vec![
         Committed { group: Some(1011), index: 5, term: 4 },
         Committed { group: None, index: 5, term: 5 },

@@ -8,7 +8,11 @@ use hardlog::{
     repair::{self, ApplyOptions, RepairOptions},
 };
 use hardlog_effort::files::{flip, offset_of, with_extension};
-use hardlog_import::{Error, join_logs};
+use hardlog_import::{Error, Group, join_logs_with};
+
+fn join_logs(from: &Path, to: &Path) -> Result<Vec<Group>, Error> {
+    join_logs_with(from, to, &crate::fixtures::moving(None))
+}
 
 /// A log that was trimmed, with a snapshot and slots of both classes.
 fn written(dir: &Path, id: u64) {

@@ -16,12 +16,13 @@ fn every_key_that_is_not_copied_is_named() {
     drop(engine);
     let run = Command::new(env!("CARGO_BIN_EXE_hardlog-import"))
         .args([from, to])
-        .arg("--no-spill-dir")
+        .args(["--no-spill-dir", "--move"])
         .output()
         .unwrap();
     let warnings = String::from_utf8(run.stderr).unwrap();
-    assert!(run.status.success(), "{warnings}");
-    assert_eq!(warnings.lines().count(), 2, "{warnings}");
+    assert_eq!(run.status.code(), Some(3), "{warnings}");
+    assert_eq!(warnings.lines().count(), 3, "{warnings}");
+    assert!(warnings.contains("2 keys were not imported"), "{warnings}");
     assert!(warnings.contains(r#"group 0: key "store""#), "{warnings}");
     assert!(warnings.contains(r#"group 7: key "\x04apply""#), "{warnings}");
 }

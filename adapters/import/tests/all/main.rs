@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod conversion;
+mod copies;
 mod differential;
 #[cfg(target_os = "linux")]
 mod directories;

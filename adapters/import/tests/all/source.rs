@@ -9,10 +9,12 @@ use std::{
 
 use hardlog::{Log, Options};
 use hardlog_effort::files::with_extension;
-use hardlog_import::{Error, Group, ImportOptions, import, import_with};
+use hardlog_import::{Error, Group, import_with};
 use raft_engine::{Config, Engine, Version};
 
-use crate::fixtures::{append, config, entry, hard_state, local_state, open, plan, put};
+use crate::fixtures::{
+    append, config, entry, hard_state, import, local_state, moving, open, plan, put,
+};
 
 const LAST: u64 = 60;
 
@@ -51,7 +53,7 @@ fn imported(from: &Path, spill: Option<&Path>) -> Result<Vec<Group>, Error> {
     let to = from.with_file_name("logs");
     let all: Vec<_> = [from].into_iter().chain(spill).collect();
     let before: Vec<_> = all.iter().map(|dir| state(dir)).collect();
-    let options = ImportOptions::new(spill.map(Path::to_owned));
+    let options = moving(spill.map(Path::to_owned));
     let result = import_with(&plan(from, &to), &options);
     let after: Vec<_> = all.iter().map(|dir| state(dir)).collect();
     assert!(before == after, "the source was modified; the import returned {result:?}");

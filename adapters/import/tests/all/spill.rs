@@ -26,7 +26,7 @@ fn a_conversion_without_the_spill_dir_is_undone_with_or_without_it() {
         let expected = write_source(home);
         expect(home, "--in-place raft --no-spill-dir", 0, "");
         let error = ours::Subject::open(&settings(home)).err().unwrap().to_string();
-        assert!(error.contains("--revert DIR --spill-dir"), "{error}");
+        assert!(error.contains("raft --spill-dir /"), "{error}");
         // The file in the spill-dir defeats the guard.
         drop(theirs::Subject::open(&settings(home)).unwrap());
         expect(home, args, 1, "move away any numbered");
