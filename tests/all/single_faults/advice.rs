@@ -121,6 +121,8 @@ fn repair_in_place(
     let recovered = request.recover(&*disk, &to, &options).map(drop);
     ensure!(recovered.is_ok() == plan.needs_recover(), "{why}, but recover gives {recovered:?}");
     if recovered.is_ok() && !trial.may_lose_votes() {
+        // wal-tool advises `recover --move`.
+        hardlog::internal::unmark_copy(&*to)?;
         let (log, _) = Log::open_on(to, options)?;
         let end = trial.judge(key, &log)?;
         ensure!(end == trial.history.models[&key].next(), "the recovered log ends at {end}");
