@@ -6,6 +6,9 @@
 //!
 //! INVARIANT: `DIR` holds a log only if every copy was finished, synced and read back. A node
 //! started on a partial copy could vote twice or forget acknowledged entries.
+//!
+//! INVARIANT: the log votes only if its source is retired: by the marker of `open_or_migrate`, or by
+//! the caller of [`Migration::finish_move`].
 
 #[doc(hidden)]
 pub mod access;
@@ -26,6 +29,7 @@ use std::{
 use hardlog::{
     Entry, Groups, Index, Log, Options,
     fs::{DiskFs, Fs},
+    internal::mark_as_copy,
 };
 
 pub use self::marker::OldLog;
@@ -336,12 +340,27 @@ impl Migration {
         if is_complete { Ok(()) } else { Err(MigrationError::Incomplete) }
     }
 
-    /// Syncs the copy, reopens and verifies it, and renames it to the target directory.
+    /// Syncs the copy, reopens and verifies it, and renames it to the target directory. The source
+    /// can still vote, so the first open of the copy records a lost vote, as for a backup. To replace
+    /// the source, call [`finish_move`](Self::finish_move) instead.
     ///
     /// # Errors
     /// `Incomplete`, `Mismatch`, `Target`, `Io`. The target then holds no log, unless only the
     /// final directory sync failed, in which case it is complete.
     pub fn finish(self) -> Result<()> {
+        self.publish(mark_as_copy)
+    }
+
+    /// Like [`finish`](Self::finish), but the new log votes. The source must never run again,
+    /// because the two could vote differently in one term.
+    ///
+    /// # Errors
+    /// As [`finish`](Self::finish).
+    pub fn finish_move(self) -> Result<()> {
+        self.publish(|_| Ok(()))
+    }
+
+    fn publish(self, mark: fn(&dyn Fs) -> hardlog::Result<()>) -> Result<()> {
         self.check_complete()?;
         let Self { staged, target, options, finished, .. } = self;
         let Staged { groups, staging } = staged.ok_or(MigrationError::Incomplete)?;
@@ -355,6 +374,7 @@ impl Migration {
             }
         }
         groups.close()?;
+        mark(&DiskFs::new(&staging.0))?;
         if target.exists() {
             fs::remove_dir(&target).map_err(io_error("replace", &target))?;
         }

@@ -109,6 +109,9 @@ struct State {
 /// Copies entries, hard state and membership into a new log in `dir`. The directory appears
 /// atomically once the copy is durable and verified; open it with `open_log`.
 ///
+/// The old store can still vote, so the copy refuses to. To replace the old store, use
+/// [`open_or_migrate`], or [`copy_log`] and [`Migration::finish_move`].
+///
 /// # Errors
 /// See [`MigrationError`].
 pub fn migrate<S: Storage>(

@@ -348,7 +348,8 @@ fn publish(mut migration: Migration, marker: Option<&Marker>) -> Result<()> {
     source.map_or(Ok(()), |state| Record::write(&staged.staging.0, &log, &state))?;
     marker.map_or(Ok(()), |marker| marker.set_pending(&staged.staging.0, &log))?;
     drop(log);
-    migration.finish()
+    // The marker retires the old store before the log is returned.
+    migration.finish_move()
 }
 
 /// A missing or empty old store may be a volume that is not mounted. Later starts ignore it.

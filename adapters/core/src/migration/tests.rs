@@ -26,7 +26,7 @@ fn an_interrupted_migration_is_replaced_but_a_running_or_finished_one_is_not() {
     let migration = copied(&dir);
     assert!(!dir.exists());
     assert!(matches!(Migration::begin(&dir, options()), Err(MigrationError::Io { .. })));
-    migration.finish().unwrap();
+    migration.finish_move().unwrap();
     assert!(matches!(Migration::begin(&dir, options()), Err(MigrationError::TargetExists(_))));
     assert_eq!(Log::open(&dir, options()).unwrap().0.at(1).unwrap().payload, "copied");
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
@@ -41,6 +41,18 @@ fn one_failed_copy_fails_the_whole_migration() {
     assert!(error.to_string().contains("entry 2 is missing"), "{error}");
     assert!(matches!(migration.finish(), Err(MigrationError::Incomplete)));
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_copy_votes_only_after_a_move() {
+    for is_move in [false, true] {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().join("log");
+        let migration = copied(&dir);
+        if is_move { migration.finish_move() } else { migration.finish() }.unwrap();
+        let (mut log, _) = Log::open(&dir, Options::new()).unwrap();
+        assert_eq!(log.save_vote(100, 3).is_ok(), is_move);
+    }
 }
 
 #[test]
@@ -89,7 +101,7 @@ fn the_log_gets_the_owner_and_mode_of_its_directory() {
         // Only root can give a directory away.
         let _ = chown(model, Some(61_234), Some(61_234));
         let owner = model.metadata().unwrap().uid();
-        copied(&dir).finish().unwrap();
+        copied(&dir).finish_move().unwrap();
         let found = dir.metadata().unwrap();
         assert_eq!((found.uid(), found.mode() & 0o777), (owner, mode));
         for file in fs::read_dir(&dir).unwrap() {
@@ -283,7 +295,7 @@ fn a_log_beside_an_unmarked_store_opens_only_if_that_is_empty() {
             let options = options().create_if_missing(true);
             start(dir, options, dir.with_file_name("wrong path"), false).unwrap();
         },
-        |dir| copied(dir).finish().unwrap(),
+        |dir| copied(dir).finish_move().unwrap(),
         |dir| used_copy(dir, |log| log.append_commands(1, ["new"])),
         |dir| used_copy(dir, |log| log.save_vote(2, 1)),
         |dir| used_copy(dir, |log| log.save_meta(1, Class::Promise, b"vote")),

@@ -40,10 +40,10 @@ async fn main() -> Result<(), BoxError> {
 pub(crate) async fn run(dir: &Path) -> Result<u64, BoxError> {
     let mut old = existing_data(&dir.join("app.redb")).await?;
 
-    // Once, while the node is stopped.
+    // Once, while the node is stopped. The old store must never run again.
     let mut migration = Migration::begin(dir.join("raft-log"), Options::new())?;
     Store::copy_v1_log(&mut old, &mut migration, None).await?;
-    migration.finish()?;
+    migration.finish_move()?;
 
     // At every start from now on.
     let (log, _report) = open_log(dir.join("raft-log"), Options::new())?;

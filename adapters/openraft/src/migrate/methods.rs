@@ -10,6 +10,10 @@ macro_rules! migration_methods {
         /// with `open_log`. Snapshots belong to the state machine and are not copied. Blocks on the
         /// disk.
         ///
+        /// The old store can still vote, so the copy refuses to. To replace the old store, use
+        /// [`open_or_migrate`](Self::open_or_migrate), or [`copy_log`](Self::copy_log) and
+        /// `Migration::finish_move`.
+        ///
         /// # Errors
         /// See [`MigrationError`](crate::MigrationError).
         pub async fn migrate(

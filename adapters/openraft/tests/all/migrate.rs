@@ -131,6 +131,10 @@ async fn the_copy_equals_the_source_and_accepts_appends() {
         let mut old = RedbLog::create(&dir.path().join("old.redb"), purged, first..=200);
         let to = dir.path().join("log");
         Store::migrate(&mut old, &to, options()).await.unwrap();
+        assert!(
+            hardlog::inspect::list_files(&hardlog::fs::DiskFs::new(&to)).unwrap().is_backup_copy
+        );
+        hardlog::internal::unmark_copy(&hardlog::fs::DiskFs::new(&to)).unwrap();
         let (log, _) = Log::open(&to, options()).unwrap();
         let mut new = Store::open(log).unwrap();
         assert_eq!(contents(&mut new).await, contents(&mut old).await);
@@ -192,6 +196,7 @@ async fn a_purged_bincode_log_and_its_snapshot_convert_to_message_pack() {
 
     let to = dir.path().join("new");
     v0_9::LogStore::<Config09, MessagePack>::migrate(&mut old, &to, options()).await.unwrap();
+    hardlog::internal::unmark_copy(&hardlog::fs::DiskFs::new(&to)).unwrap();
     let mut new =
         v0_9::LogStore::<Config09, MessagePack>::open(Log::open(&to, options()).unwrap().0)
             .unwrap();

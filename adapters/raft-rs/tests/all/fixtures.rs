@@ -46,7 +46,7 @@ pub(crate) fn migrate_founders(founders: &[u64], disks: &BTreeMap<u64, SimFs>) {
     for id in founders {
         backup(&DiskFs::new(&dir), &disks[id], &mut |_| {}).unwrap();
         // The log has moved, and lacks nothing.
-        disks[id].remove_file(hardlog::fs::Dir::Tmp, hardlog::internal::layout::BACKUP_MARKER);
+        hardlog::internal::unmark_copy(&disks[id]).unwrap();
     }
 }
 

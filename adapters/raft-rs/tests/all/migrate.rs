@@ -94,6 +94,8 @@ fn a_node_continues_from_a_migrated_store_which_stays_unchanged() {
     let old = RedbStorage::create(&from, &entries(100));
     let before = fs::read(&from).unwrap();
     migrate(&Source::new(&old, 110), &to, options()).unwrap();
+    assert!(hardlog::inspect::list_files(&hardlog::fs::DiskFs::new(&to)).unwrap().is_backup_copy);
+    hardlog::internal::unmark_copy(&hardlog::fs::DiskFs::new(&to)).unwrap();
     assert!(fs::read(&from).unwrap() == before);
 
     let new = LogStorage::new(Log::open(&to, options()).unwrap().0).unwrap();
@@ -139,7 +141,7 @@ fn groups_migrate_together_with_their_snapshots() {
     let mut migration = Migration::begin(&to, options()).unwrap();
     copy_log(&Source::new(&compacted, 150).with_snapshot(&state), &mut migration, Some(7)).unwrap();
     copy_log(&Source::new(&MemStorage::new(), 0), &mut migration, Some(8)).unwrap();
-    migration.finish().unwrap();
+    migration.finish_move().unwrap();
     let (groups, _) = Groups::open(&to, options()).unwrap();
     let [full, empty] = [7, 8].map(|key| LogStorage::new(groups.get(key).unwrap()).unwrap());
     assert_eq!(full.snapshot(0, 2), Ok(state));

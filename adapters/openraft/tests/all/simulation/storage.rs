@@ -164,7 +164,7 @@ impl Storage {
         self.disk = SimFs::new(seed);
         backup(&DiskFs::new(dir), &self.disk, &mut |_| {}).unwrap();
         // The log has moved, and lacks nothing.
-        self.disk.remove_file(hardlog::fs::Dir::Tmp, hardlog::internal::layout::BACKUP_MARKER);
+        hardlog::internal::unmark_copy(&self.disk).unwrap();
         true
     }
 
