@@ -27,7 +27,7 @@ use std::{
 };
 
 use hardlog::{
-    Entry, Groups, Index, Log, Options,
+    Class, Entry, Groups, HardState, Index, Log, Options,
     fs::{DiskFs, Fs},
     internal::mark_as_copy,
 };
@@ -423,8 +423,10 @@ impl LogCopy<'_> {
     pub fn finish(self) {
         let digest = finish_digest(&self.log, self.hasher);
         let entries = self.log.first_log_index()..self.log.next_log_index();
-        let is_empty = !crate::open::is_used(&self.log);
-        tracing::info!(group = ?self.group, ?entries, is_empty, "copied a log");
+        let has_vote = self.log.hard_state() != HardState::default()
+            || self.log.metas().iter().any(|(_, class, _)| *class == Class::Promise);
+        let is_empty = self.log.last_id().is_none() && !has_vote;
+        tracing::info!(group = ?self.group, ?entries, has_vote, "copied a log");
         self.migration.finished.push(CopiedLog { group: self.group, entries, is_empty, digest });
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use hardlog::{
-    Class, Error, Groups, HardState, Log, Options, RecoveryReport, Result, inspect::Client,
+    Class, Groups, Log, Options, RecoveryReport, Result, inspect::Client,
     internal::slots::VOTE_IN_DOUBT,
 };
 
@@ -19,49 +19,18 @@ use crate::{
 /// not released the log yet. No node starts on a log that may have lost a vote, as after an
 /// interrupted copy; see [`accept_lost_vote`].
 ///
-/// Set `Options::create_if_missing` only for a member's first start. It is refused once the log has
-/// an entry or a vote, because a node would otherwise start empty whenever its volume is missing.
-///
 /// # Errors
-/// Those of `Log::open`; `Exists` for a used log with `create_if_missing`.
+/// Those of `Log::open`.
 pub fn open_log(dir: impl AsRef<Path>, options: Options) -> Result<(Log, RecoveryReport)> {
-    let opened = open_after_release(|| Log::open(&dir, options.clone()))?;
-    check_first_start(dir.as_ref(), &options, || is_used(&opened.0))?;
-    Ok(opened)
+    open_after_release(|| Log::open(&dir, options.clone()))
 }
 
 /// As [`open_log`], for a directory of many groups. A truncation affects every group.
 ///
 /// # Errors
-/// Those of `Groups::open`; `Exists` with `create_if_missing` if any group is used.
+/// Those of `Groups::open`.
 pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, RecoveryReport)> {
-    let (groups, report) = open_after_release(|| Groups::open(&dir, options.clone()))?;
-    check_first_start(dir.as_ref(), &options, || {
-        let added = groups.list().into_iter().map(|group| groups.get(group.key));
-        added.chain([groups.default_log()]).any(|log| log.map_or(true, |log| is_used(&log)))
-    })?;
-    Ok((groups, report))
-}
-
-/// Fails if `options` would create a log, although the node has one that it has used.
-pub(crate) fn check_first_start(
-    dir: &Path,
-    options: &Options,
-    is_used: impl FnOnce() -> bool,
-) -> Result<()> {
-    if options.creates_if_missing() && is_used() {
-        let found = "with entries or a vote: remove Options::create_if_missing, which is only for \
-                     the first start";
-        return Err(Error::Exists { path: dir.to_owned(), found: found.to_owned() });
-    }
-    Ok(())
-}
-
-/// Whether a log has ever held an entry or a vote.
-pub(crate) fn is_used(log: &Log) -> bool {
-    log.last_id().is_some()
-        || log.hard_state() != HardState::default()
-        || log.metas().iter().any(|(_, class, _)| *class == Class::Promise)
+    open_after_release(|| Groups::open(&dir, options.clone()))
 }
 
 /// Lets a node start on a log that may have lost a vote. Does nothing on other logs.
@@ -108,12 +77,12 @@ pub fn prepare_log(log: &mut Log, client: Client) {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, fs, sync::Arc};
+    use std::sync::Arc;
 
     use hardlog::{DataLoss, fs::sim::SimFs, types::META_SLOTS_MAX};
 
     use super::*;
-    use crate::{migration::MigrateOnce, recovery::finish_batch};
+    use crate::recovery::finish_batch;
 
     fn options() -> Options {
         Options::new().segment_size(64 << 10).background(false)
@@ -131,65 +100,6 @@ mod tests {
 
     fn client_of(log: &Log) -> Option<Client> {
         Client::of(|key| log.meta(key))
-    }
-
-    /// The public functions of the adapters that open a directory, and so could create one.
-    #[test]
-    fn every_function_that_opens_a_directory_refuses_to_create_after_the_first_start() {
-        type Open = fn(&Path, Options) -> Option<Log>;
-        let functions: [(&str, Open); 3] = [
-            ("open_groups", |dir, options| {
-                let (groups, _) = open_groups(dir, options).ok()?;
-                groups.get(1).or_else(|_| groups.add(1)).ok()
-            }),
-            ("open_log", |dir, options| Some(open_log(dir, options).ok()?.0)),
-            ("open_or_migrate", |dir, options| {
-                let once = MigrateOnce::begin(dir, options, dir.with_file_name("old"));
-                Some(once.and_then(MigrateOnce::finish).ok()?.0)
-            }),
-        ];
-        let listed = functions.map(|(name, _)| name.to_owned());
-        assert_eq!(opening_functions(), BTreeSet::from(listed));
-        let uses: [fn(&mut Log) -> Result<hardlog::Ticket>; 3] = [
-            |log| log.save_term(1),
-            |log| log.save_meta(1, Class::Promise, b"vote"),
-            |log| log.append_commands(0, ["entry"]),
-        ];
-        for (name, open) in functions {
-            for use_log in uses {
-                let root = tempfile::tempdir().unwrap();
-                let dir = root.path().join("volume/log");
-                let creating = options().create_if_missing(true);
-                assert!(open(&dir, options()).is_none() && !root.path().join("volume").exists());
-                // A first start that has failed can be repeated.
-                prepare_log(&mut open(&dir, creating.clone()).unwrap(), Client::RaftRs);
-                let mut log = open(&dir, creating.clone()).unwrap();
-                use_log(&mut log).and_then(|_| log.sync()).unwrap();
-                drop(log);
-                assert!(open(&dir, creating).is_none(), "{name}");
-                assert!(open(&dir, options()).is_some(), "{name}");
-            }
-        }
-    }
-
-    /// Returns the names of the adapters' public functions that return a log with its report.
-    fn opening_functions() -> BTreeSet<String> {
-        let adapters = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let mut paths =
-            ["core", "openraft", "raft-rs"].map(|it| adapters.join(it).join("src")).to_vec();
-        let mut names = BTreeSet::new();
-        while let Some(path) = paths.pop() {
-            if path.is_dir() {
-                paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
-                continue;
-            }
-            let text = fs::read_to_string(path).unwrap().replace("pub async fn ", "pub fn ");
-            let code = text.split("mod tests {").next().unwrap();
-            let signatures = code.split("pub fn ").skip(1).filter_map(|it| it.split('{').next());
-            let opening = signatures.filter(|it| it.contains("RecoveryReport"));
-            names.extend(opening.filter_map(|it| it.split(['(', '<']).next()).map(str::to_owned));
-        }
-        names
     }
 
     #[test]

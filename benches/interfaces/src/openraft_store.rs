@@ -18,7 +18,7 @@ openraft::declare_raft_types!(Types: D = String, R = ());
 
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn log(operation: Operation, dir: &Path, count: u64) -> Result {
-    let (log, _) = open_log(dir, Options::new().create_if_missing(operation == Operation::Write))?;
+    let (log, _) = open_log(dir, Options::new().create_if_missing(true))?;
     let mut store = LogStore::<Types>::open(log)?;
     // openraft counts from 0.
     let id = |number: u64| LogId::new(LeaderIdOf::<Types>::new(1, 1), number - 1);

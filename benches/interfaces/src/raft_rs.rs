@@ -15,7 +15,7 @@ use hardlog_raft_rs::{
 use crate::{BATCH_LEN, GROUP_LEN, Operation, RANGE_LEN, Result, check_len, command, ranges};
 
 pub(crate) fn log(operation: Operation, dir: &Path, count: u64) -> Result {
-    let (log, _) = open_log(dir, Options::new().create_if_missing(operation == Operation::Write))?;
+    let (log, _) = open_log(dir, Options::new().create_if_missing(true))?;
     let mut storage = LogStorage::new(log)?;
     match operation {
         Operation::Write => {
@@ -33,8 +33,7 @@ pub(crate) fn log(operation: Operation, dir: &Path, count: u64) -> Result {
 }
 
 pub(crate) fn groups(operation: Operation, dir: &Path, count: u64) -> Result {
-    let (groups, _) =
-        open_groups(dir, Options::new().create_if_missing(operation == Operation::Write))?;
+    let (groups, _) = open_groups(dir, Options::new().create_if_missing(true))?;
     let keys = 1..=count / GROUP_LEN;
     if operation == Operation::Write {
         groups.add_all(keys.clone())?;

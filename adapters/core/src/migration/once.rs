@@ -14,8 +14,6 @@
 //! | missing | unmarked, has data | copy, write the pending file, publish, open, and mark |
 //! | missing | missing or empty | create with `create_if_missing`, otherwise fail |
 //!
-//! As in [`open_log`], `create_if_missing` is refused for a log that was present and is used.
-//!
 //! INVARIANT: the log is returned only once its name and the marker are durable.
 //!
 //! INVARIANT: an old store with data is marked only by the call that has copied it, or has
@@ -37,7 +35,7 @@ use super::{
     resolve, staging_of, sync_parent,
     unrecorded::{self, Relation},
 };
-use crate::open::{check_first_start, is_used, open_log};
+use crate::open::open_log;
 
 type Opened = (Log, RecoveryReport);
 
@@ -143,7 +141,6 @@ impl MigrateOnce {
         has_later_vote: fn(&Log, &Log) -> bool,
     ) -> Result<Opened> {
         let Self { dir, options, origin, step } = self;
-        let is_new = matches!(step, Step::Copy(..));
         let (opened, marker) = match step {
             Step::Open(opened, marker) => (opened, marker),
             Step::Copy(migration, marker) => {
@@ -167,8 +164,6 @@ impl MigrateOnce {
         sync_parent(&dir)?;
         marker.as_ref().map_or(Ok(()), Marker::confirm)?;
         origin.record(&dir, &opened.0)?;
-        check_first_start(&dir, &options, || !is_new && is_used(&opened.0))
-            .map_err(MigrationError::Open)?;
         Ok(opened)
     }
 }

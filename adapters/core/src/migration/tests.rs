@@ -1,6 +1,6 @@
 //! A migration publishes a complete, verified directory or nothing.
 
-use hardlog::{Class, EntryId};
+use hardlog::EntryId;
 
 use super::*;
 
@@ -212,22 +212,18 @@ fn a_start_after_a_kill_at_any_step_migrates_and_a_lost_log_is_never_copied_agai
             let (dir, old) = (root.path().join("log"), root.path().join("old"));
             let made = if is_file { fs::write(&old, "") } else { fs::create_dir(&old) };
             made.unwrap();
-            let start = |creates| start(&dir, options().create_if_missing(creates), &old, true);
+            let start = || start(&dir, options().create_if_missing(creates), &old, true);
             kill(&dir);
-            let (mut log, is_copied) = start(creates && step < 4).unwrap();
+            let (mut log, is_copied) = start().unwrap();
             assert_eq!(is_copied, step < 4);
             assert_eq!(log.at(1).unwrap().payload, "copied");
             log.append_commands(2, ["new"]).unwrap();
             log.close().unwrap();
-            assert!(matches!(
-                start(true),
-                Err(MigrationError::Open(hardlog::Error::Exists { .. }))
-            ));
-            assert_eq!(start(false).unwrap().0.last_log_index(), Some(2));
+            assert_eq!(start().unwrap().0.last_log_index(), Some(2));
 
             fs::remove_dir_all(&dir).unwrap();
             for _ in 0..2 {
-                assert!(matches!(start(creates), Err(MigrationError::AlreadyMigrated { .. })));
+                assert!(matches!(start(), Err(MigrationError::AlreadyMigrated { .. })));
                 // An unmounted disk leaves an empty directory.
                 fs::create_dir_all(&dir).unwrap();
             }
@@ -345,8 +341,9 @@ fn a_log_that_has_replaced_the_store_at_a_path_opens_whatever_is_left_there() {
         let root = tempfile::tempdir().unwrap();
         let (before, after) = (root.path().join("before"), root.path().join("after"));
         fs::create_dir_all(if is_migrated { before.join("old") } else { before.clone() }).unwrap();
-        let creating = options().create_if_missing(true);
-        let id = start(&before.join("log"), creating, before.join("old"), true).unwrap().0.log_id();
+        let options = || options().create_if_missing(true);
+        let id =
+            start(&before.join("log"), options(), before.join("old"), true).unwrap().0.log_id();
 
         // The node's files move, and the old log is deleted together with its marker.
         fs::rename(&before, &after).unwrap();

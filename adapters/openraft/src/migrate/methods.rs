@@ -35,7 +35,7 @@ macro_rules! migration_methods {
         /// The call can be killed at any step. Before it returns, it creates the file
         /// `migrated-to-hardlog` in `old`, or with that suffix beside it, and then never migrates
         /// that store again. Until then the node may go back to the old store. Without old data, it
-        /// creates a log only with `Options::create_if_missing`, which it refuses once the log is used.
+        /// creates a log only with `Options::create_if_missing`.
         ///
         /// # Errors
         /// `AlreadyMigrated` if the log is missing after a migration; `NotMigrated` if there is a

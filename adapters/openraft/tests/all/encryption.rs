@@ -24,13 +24,12 @@ use crate::{
 const CANARY: &str = " of term 1";
 
 fn options(keys: &[u8]) -> Options {
-    let options = Options::new().segment_size(64 << 10).background(false);
+    let options = Options::new().segment_size(64 << 10).background(false).create_if_missing(true);
     options.keys(keys.iter().map(|byte| MasterKey::new([*byte; 32])))
 }
 
 fn open(dir: &Path, keys: &[u8]) -> (LogStore<C, Bincode>, StateMachine<C, Lines, Bincode>) {
-    let is_new = dir.read_dir().unwrap().next().is_none();
-    let store = LogStore::inline(open_log(dir, options(keys).create_if_missing(is_new)).unwrap().0);
+    let store = LogStore::inline(open_log(dir, options(keys)).unwrap().0);
     let machine = StateMachine::open(&store, Lines::default()).unwrap();
     (store, machine)
 }

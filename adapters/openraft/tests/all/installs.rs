@@ -220,7 +220,7 @@ async fn a_snapshot_that_is_being_written_while_a_newer_one_is_installed_is_not_
     type Machine = v0_10::StateMachine<Advanced, Slow, Bincode>;
     let dir = tempfile::tempdir().unwrap();
     let start = |name: &str, app| {
-        let options = Options::new().create_if_missing(!dir.path().join(name).exists());
+        let options = Options::new().create_if_missing(true);
         // Unlike `Log::open`, this waits for the worker that releases a dropped store.
         let (log, _) = open_log(dir.path().join(name), options).unwrap();
         let store = v0_10::LogStore::<Advanced, Bincode>::new(log);

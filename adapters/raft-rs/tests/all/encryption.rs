@@ -28,8 +28,7 @@ fn a_ready_is_stored_encrypted_and_read_back_after_a_key_rotation() {
     assert!(contains(written(options()).path(), CANARY) && !contains(dir.path(), CANARY));
     assert!(matches!(open_log(&dir, encrypted(&[2])), Err(hardlog::Error::Key { .. })));
     for keys in [&[2, 1][..], &[2]] {
-        let options = encrypted(keys).create_if_missing(false);
-        let storage = LogStorage::new(open_log(&dir, options).unwrap().0).unwrap();
+        let storage = LogStorage::new(open_log(&dir, encrypted(keys)).unwrap().0).unwrap();
         let state = storage.initial_state().unwrap();
         assert_eq!((state.hard_state, state.conf_state), (hard_state(4, 2, 5), voters(&[1, 2, 3])));
         assert_eq!(all_entries(&storage), entries);
