@@ -10,7 +10,7 @@ pub use crate::{
     repair::losses::{acknowledge_losses, inherit_losses},
 };
 pub use crate::{
-    clients::{is_companion, openraft::OpenraftSlots},
+    clients::{Client, is_companion, openraft::OpenraftSlots},
     directory::copy_mark::{mark_as_copy, unmark_copy},
     error::shell::{invoked_as, is_printable, printable, shell_quote, shell_word},
     fs::{
@@ -19,7 +19,10 @@ pub use crate::{
     hard_state::data_loss::InheritedLoss,
     inspect::{
         advice::OnlyCopyStep,
-        diff::{Conflict, DiffReport, Difference, REPLICAS_MAX, Replica, diff},
+        diff::{
+            Conflict, DiffReport, Difference, Doubt, REPLICAS_MAX, Replica, SnapshotComparison,
+            diff,
+        },
         dump::{
             BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, Liveness, dump,
             dump_live, follow,

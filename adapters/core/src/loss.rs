@@ -1,6 +1,6 @@
 //! Decides what a log may have lost. Every start of a store or a `Node` asks here.
 
-use hardlog::{DataLoss, Log, LogReader, inspect::Client};
+use hardlog::{DataLoss, Log, LogReader, internal::Client};
 
 /// The metadata slot that names the adapter, and records whether a node is recovering. Unlike
 /// `maybe_lost`, that is not cleared by a trim. The slot exists from a node's first start.

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use hardlog::{
-    Class, Groups, Log, Options, RecoveryReport, Result, inspect::Client,
-    internal::slots::VOTE_IN_DOUBT,
+    Class, Groups, Log, Options, RecoveryReport, Result,
+    internal::{Client, slots::VOTE_IN_DOUBT},
 };
 
 use crate::{

@@ -29,7 +29,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Batch, Class, Log, inspect::Client};
+use hardlog::{Batch, Class, Log, internal::Client};
 
 use crate::loss::Loss;
 pub use crate::loss::RECOVERY_SLOT;

@@ -8,7 +8,7 @@ mod methods;
 
 use std::{cmp::Ordering, ops::Range};
 
-use hardlog::{Batch, Class, Entry, EntryId, Index, Log, inspect::Client};
+use hardlog::{Batch, Class, Entry, EntryId, Index, Log, internal::Client};
 use hardlog_adapter_core::migration::{LogCopy, Migration, MigrationError, StoreState};
 
 pub(crate) use self::methods::migration_methods;

@@ -11,7 +11,7 @@ use std::{
 
 use hardlog::{
     Batch, Class, EntryId, HardState, Index, Log, Options, RecoveryReport, SnapshotMark,
-    inspect::Client,
+    internal::Client,
 };
 use hardlog_adapter_core::migration::{MigrateOnce, Migration, MigrationError, OldLog, StoreState};
 use tikv_raft::{

@@ -11,7 +11,7 @@
 //! INVARIANT: the commit index is at least the last compacted index and the index of the marked
 //! snapshot. raft-rs cannot start otherwise.
 
-use hardlog::{Index, Log, Ticket, inspect::Client, types::FaultyEntry};
+use hardlog::{Index, Log, Ticket, internal::Client, types::FaultyEntry};
 use hardlog_adapter_core::{loss::Loss, open::prepare_log};
 use tikv_raft::{
     GetEntriesContext, RaftState, Storage,

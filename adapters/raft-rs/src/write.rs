@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use hardlog::{
     Batch, Class, EntryId, HardState, Index, Log, SnapshotMark, Ticket, error::InvalidBatch,
-    inspect::Client, types::META_SLOTS_MAX,
+    internal::Client, types::META_SLOTS_MAX,
 };
 use tikv_raft::{
     LightReady, Ready,

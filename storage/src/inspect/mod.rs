@@ -46,8 +46,6 @@ mod summarize;
 mod tests;
 mod verify;
 
-#[doc(hidden)]
-pub use self::diff::{Doubt, SnapshotComparison};
 #[cfg(feature = "tools")]
 pub(crate) use self::verify::{Verified, verify_for_reading};
 pub use self::{
@@ -63,6 +61,4 @@ pub use crate::assess::{
     contents::Contents,
     finding::{Code, Finding, ReadFailure, Severity},
 };
-#[doc(hidden)]
-pub use crate::clients::Client;
 pub use crate::directory::{Inventory, list_files};

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use hardlog::{
     Batch, Class, Entry, EntryId, Groups, HardState, Log, Options,
     fs::sim::{Rng, SimFs},
-    inspect::Client,
-    internal::OpenraftSlots,
+    internal::{Client, OpenraftSlots},
 };
 use hardlog_effort::payloads::Payloads;
 use hardlog_tests::mode::{Mode, ModeOptions};

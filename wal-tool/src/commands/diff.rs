@@ -8,8 +8,7 @@ use std::{
 use hardlog::{
     MasterKey,
     fs::Fs,
-    inspect::{Doubt, SnapshotComparison},
-    internal::{self, Conflict, DiffReport, Difference, Replica},
+    internal::{self, Conflict, DiffReport, Difference, Doubt, Replica, SnapshotComparison},
 };
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Logs of the openraft adapter, which stores its vote and commit index in metadata slots.
 
-use hardlog::{Class, Log, Options, inspect::Client};
+use hardlog::{Class, Log, Options, internal::Client};
 use hardlog_effort::files::{flip, offset_of};
 use serde_json::Value;
 

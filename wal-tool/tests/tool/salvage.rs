@@ -350,6 +350,10 @@ fn a_damaged_backup_is_restored_before_it_is_repaired() {
 /// The adapter resets a new log to index 0, and then appends the first membership.
 #[test]
 fn entry_zero_of_openraft_is_restored_or_reported_as_lost() {
+    [false, true].into_iter().for_each(check_entry_zero);
+}
+
+fn check_entry_zero(is_marked: bool) {
     let write = |log: &mut Log| {
         log.write(Batch::new().reset(0, None)).expect("reset the log");
         append(log, 0, 0);
@@ -357,6 +361,9 @@ fn entry_zero_of_openraft_is_restored_or_reported_as_lost() {
         log.save_meta(3, Class::Ordered, &[0; 4000]).expect("save the slot");
         log.save_meta(1, Class::Promise, &[1, 1, 1]).expect("save the vote");
         append(log, 1, 30);
+        if is_marked {
+            crate::openraft::mark(log);
+        }
         let committed = [30, 1, 0].map(u64::to_le_bytes).concat();
         log.save_meta(2, Class::Ordered, &committed).expect("save the slot");
     };
@@ -372,7 +379,8 @@ fn entry_zero_of_openraft_is_restored_or_reported_as_lost() {
     bytes[reset..reset + 300].fill(0);
     fs::write(path, bytes).expect("write the segment");
 
-    assert!(text(&tool(home, "repair n1").stdout).contains("LOST  entries 0..30"));
+    // Without the mark, only the replica shows that the log had an entry 0.
+    assert_eq!(text(&tool(home, "repair n1").stdout).contains("LOST  entries 0..30"), is_marked);
     apply(home, "repair n1 --from-replica n2");
     let log = open(&dir, None);
     assert_eq!((log.first_log_index(), log.next_log_index()), (0, 31));
@@ -406,6 +414,7 @@ fn the_originals_make_up_for_the_copies_in_a_lost_segment() {
 fn the_advice_says_that_openraft_has_lost_its_members() {
     for (key, has_entries) in [(None, false), (Some(7), false), (None, true)] {
         let home = written(key, |log| {
+            crate::openraft::mark(log);
             log.save_meta(1, Class::Promise, &[1, 1, 1]).expect("save the vote");
             append(log, 1, if has_entries { 30 } else { 0 });
             let committed = [30, 1, 0].map(u64::to_le_bytes).concat();

@@ -17,7 +17,7 @@ use std::{
 };
 
 use futures_channel::oneshot;
-use hardlog::{Log, inspect::Client};
+use hardlog::{Log, internal::Client};
 use hardlog_adapter_core::{open::prepare_log, release::PendingRelease};
 
 use super::{Backend, lock};

@@ -10,7 +10,7 @@
 
 use std::{mem, sync::Arc, time::Duration};
 
-use hardlog::{Batch, Class, EntryId, Log, inspect::Client};
+use hardlog::{Batch, Class, EntryId, Log, internal::Client};
 
 use super::{Backend, COMMITTED, lock};
 use crate::{codec, error::Error};

@@ -7,7 +7,7 @@ use hardlog_effort::payloads::Payloads;
 use super::*;
 use crate::{
     Batch, Class, EntryId,
-    inspect::{Client, Doubt},
+    internal::{Client, Doubt},
 };
 
 /// Returns a log with entries of the given terms, starting at index 1, and this commit index.

@@ -342,7 +342,7 @@ async fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepte
         node.close().await.unwrap();
         // Moves the cut past the membership.
         let (mut log, _) = open_log(&dir, options()).unwrap();
-        let mark = hardlog::inspect::Client::Openraft.mark(false);
+        let mark = hardlog::internal::Client::Openraft.mark(false);
         assert_eq!(log.meta(u64::MAX), Some(mark.into()), "the recovery slot is reserved");
         for filler in 0..30 {
             log.save_meta(3, hardlog::Class::Promise, &[filler; 1000]).unwrap();
