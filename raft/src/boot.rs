@@ -10,7 +10,9 @@ use std::path::Path;
 use bytes::Bytes;
 pub(crate) use hardlog::internal::slots::SEEN_SLOT;
 use hardlog::{
-    Batch, Class, HardState, Index, Log, Term, internal::slots::REPAIRED_SLOT, repair::DamagedLog,
+    Batch, Class, HardState, Index, Log, Term,
+    internal::{Client, slots::REPAIRED_SLOT},
+    repair::DamagedLog,
 };
 
 use self::configurations::{Found, first_membership};
@@ -264,7 +266,7 @@ pub(crate) fn slots_after_repair(
     slot: impl Fn(u64) -> Option<Bytes>,
     lost_end: Option<Term>,
 ) -> Vec<(u64, Bytes)> {
-    let repaired = (REPAIRED_SLOT, Bytes::from_static(&[1]));
+    let repaired = (REPAIRED_SLOT, Client::Node.mark(true).into());
     let lost_tail = |term| restriction::raise_reason(slot, VotingRestriction::LostTail { term });
     lost_end.and_then(lost_tail).into_iter().chain([repaired]).collect()
 }

@@ -5,7 +5,10 @@
 //! directory that a peer has rejected as wiped or rolled back never participates in Raft again.
 
 use bytes::Bytes;
-use hardlog::{Class, Error as LogError, HardState, Log, internal::slots};
+use hardlog::{
+    Batch, Class, Error as LogError, HardState, Log,
+    internal::{Client, slots},
+};
 
 use crate::{error::Error, message::NodeId};
 
@@ -22,10 +25,23 @@ pub(crate) fn establish(log: &mut Log, id: NodeId, cluster: u64) -> Result<(), E
         return Err(Error::FirstIndex);
     }
     match check(|slot| log.meta(slot), id, cluster)? {
-        true => Ok(()),
+        true => mark(log).map_err(Error::Log),
         // A repaired log may have lost this slot. Peers still recognise it by its log id.
         false if !is_fresh(log) && !is_repaired(log) => Err(Error::Nameless),
         false => claim(log, id, cluster).map_err(Error::Log),
+    }
+}
+
+/// Marks a log of an earlier release, so that the tools know it as a node's.
+fn mark(log: &mut Log) -> Result<(), LogError> {
+    if log.meta(Client::SLOT).is_some() {
+        return Ok(());
+    }
+    // DURABILITY: no sync. If this write is lost, the next start repeats it.
+    match log.save_meta(Client::SLOT, Class::Ordered, &Client::Node.mark(false)) {
+        // A node must be able to start on a full disk.
+        Err(error) if error.is_shortage() => Ok(()),
+        result => result.map(drop),
     }
 }
 
@@ -99,7 +115,9 @@ pub(crate) fn is_repaired(log: &Log) -> bool {
 
 /// Writes the identity, durably.
 pub(crate) fn claim(log: &mut Log, id: NodeId, cluster: u64) -> Result<(), LogError> {
-    log.save_meta(NODE_SLOT, Class::Ordered, &encode(id, cluster))?;
+    let mut batch = Batch::new();
+    batch.save_meta(NODE_SLOT, Class::Ordered, encode(id, cluster));
+    log.write(batch.save_meta(Client::SLOT, Class::Ordered, Client::Node.mark(false)))?;
     // DURABILITY: the identity must be durable before the node votes or acknowledges entries.
     log.sync()
 }

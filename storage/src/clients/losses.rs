@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::{Client, is_raft_node};
+use super::Client;
 use crate::{
     batch::{Batch, Class, state::LogState},
     entry::LogId,
@@ -47,7 +47,8 @@ impl DataLoss {
     ) -> Option<Self> {
         let record = ordered(RECOVERY_SLOT);
         let record = record.as_ref().map(V::as_ref);
-        if Client::of(|key| record.filter(|_| key == RECOVERY_SLOT)).is_some() {
+        let client = Client::of(|key| record.filter(|_| key == RECOVERY_SLOT));
+        if client.is_some_and(|client| client != Client::Node) {
             return record.filter(|it| it.starts_with(TAIL_IN_DOUBT)).map(|_| Self::UnprovenTail);
         }
         // An earlier release may have written an unmarked log. What could be its record counts,
@@ -57,8 +58,11 @@ impl DataLoss {
             Some(TAIL_IN_DOUBT) => Some(Self::UnprovenTail),
             _ => None,
         };
-        let is_repaired = ordered(NODE_SLOT).is_none() && promise(REPAIRED_SLOT).is_some();
-        if !(is_raft_node(&ordered) || is_repaired && ordered(FIRST_MEMBERS_SLOT).is_some()) {
+        let may_be_node = match ordered(NODE_SLOT) {
+            Some(identity) => matches!(identity.as_ref(), [1, ids @ ..] if ids.len() == 16),
+            None => promise(REPAIRED_SLOT).is_some(),
+        };
+        if !may_be_node || ordered(FIRST_MEMBERS_SLOT).is_none() {
             return of_adapter;
         }
         let has_tail = promise(MAYBE_LOST_SLOT).is_some_and(|value| !value.as_ref().is_empty());

@@ -8,7 +8,7 @@
 pub(crate) mod losses;
 pub(crate) mod openraft;
 
-use crate::hard_state::slots::{FIRST_MEMBERS_SLOT, NODE_SLOT, REPAIRED_SLOT};
+use crate::hard_state::slots::REPAIRED_SLOT;
 
 /// The slot in which a group of key-values of hardlog-raft-engine names its region.
 pub(crate) const COMPANION_OWNER_SLOT: u64 = u64::from_le_bytes(*b"\0regions") - 1;
@@ -20,6 +20,8 @@ pub enum Client {
     Openraft,
     /// hardlog-raft-rs.
     RaftRs,
+    /// hardlog-raft.
+    Node,
     /// hardlog-raft-engine, in a group of key-values. Its mark is a slot with a reserved key.
     Companion,
 }
@@ -29,8 +31,11 @@ impl Client {
     /// name. The adapters have no slot to spare, so this is the one that records their recovery.
     pub const SLOT: u64 = losses::RECOVERY_SLOT;
 
-    const NAMES: &[(Self, &[u8])] =
-        &[(Self::Openraft, b"hardlog-openraft"), (Self::RaftRs, b"hardlog-raft-rs")];
+    const NAMES: &[(Self, &[u8])] = &[
+        (Self::Openraft, b"hardlog-openraft"),
+        (Self::RaftRs, b"hardlog-raft-rs"),
+        (Self::Node, b"hardlog-raft"),
+    ];
 
     /// Returns the client whose mark a log has. `slot` returns the plaintext of a slot.
     pub fn of<V: AsRef<[u8]>>(slot: impl Fn(u64) -> Option<V>) -> Option<Self> {
@@ -58,18 +63,8 @@ pub fn is_companion<V: AsRef<[u8]>>(slot: impl Fn(u64) -> Option<V>) -> bool {
     Client::of(slot) == Some(Client::Companion)
 }
 
-/// Whether a log has the slots of a node of hardlog-raft. `ordered` returns the plaintext of the slot
-/// with a key, if it has that class.
-pub(crate) fn is_raft_node<V: AsRef<[u8]>>(ordered: impl Fn(u64) -> Option<V>) -> bool {
-    let is_identity =
-        |value: V| matches!(value.as_ref(), [1, ids @ ..] if ids.len() == 2 * size_of::<u64>());
-    Client::of(&ordered).is_none()
-        && ordered(NODE_SLOT).is_some_and(is_identity)
-        && ordered(FIRST_MEMBERS_SLOT).is_some()
-}
-
-/// Whether a caller that sets the slot `key` in a repair thereby records that its other slots may be
-/// stale.
-pub(crate) const fn records_stale_slots(key: u64) -> bool {
-    key == REPAIRED_SLOT
+/// Whether this `Promise` slot of a repair from peers is hardlog-raft's record that its other slots
+/// may be stale. The damage may have destroyed the log's mark, so the value repeats it.
+pub(crate) fn records_stale_slots(key: u64, value: &[u8]) -> bool {
+    key == REPAIRED_SLOT && value == Client::Node.mark(true)
 }

@@ -1,8 +1,8 @@
 //! The metadata slots that `hardlog-raft` uses.
 //!
-//! They are defined here because the tools and the repair recognize a node's log by them. Other
-//! applications are free to use the same keys for their own purposes: a log counts as a node's only
-//! if it has both an identity in [`NODE_SLOT`] and an ordered [`FIRST_MEMBERS_SLOT`].
+//! They are defined here because earlier releases recorded losses in them. Other applications are
+//! free to use the same keys: a log counts as a node's only if it has the mark of `hardlog-raft`,
+//! which takes the last of the 16 slots.
 
 /// The node's identity: the byte 1, then the node id and the cluster id, each a little-endian
 /// `u64`. This slot and slots 2 to 5 have the class `Ordered`.

@@ -231,7 +231,9 @@ impl VerifyReport {
         let is_lacking = log.meta.len() == log.slots && log.slot(slots::NODE_SLOT).is_none();
         let is_plausible = log.meta.iter().any(|slot| keys.contains(&slot.0))
             || log.data_loss() > Some(DataLoss::UnprovenTail);
-        self.groups.is_empty() && log.maybe_lost.is_some() && is_lacking && is_plausible
+        // The mark is lost together with the identity.
+        let may_be_node = self.groups.is_empty() && log.client().is_none();
+        may_be_node && log.maybe_lost.is_some() && is_lacking && is_plausible
     }
 
     /// With any other error, an operator should investigate before the node starts.

@@ -12,7 +12,7 @@ use crate::{
         group::HiddenHardState,
     },
     batch::{Class, SnapshotMark, groups::GroupNumber},
-    clients::{Client, is_raft_node},
+    clients::Client,
     entry::{EntryId, Index, LogId},
     envelope::{KeyId, Mode},
     fs::LockState,
@@ -73,7 +73,7 @@ impl Summary {
     }
 
     pub(super) fn is_raft_node(&self) -> bool {
-        is_raft_node(|key| self.slot_of(key, Class::Ordered))
+        self.client() == Some(Client::Node)
     }
 
     pub(super) fn slot_with_class(&self, key: u64) -> Option<(Class, Bytes)> {

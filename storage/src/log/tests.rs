@@ -38,6 +38,8 @@ impl Log {
     /// Writes the slots that identify the log of a `hardlog-raft` node.
     pub(crate) fn save_as_raft_node(&mut self, members: &[u8]) {
         use crate::hard_state::slots::{FIRST_MEMBERS_SLOT, NODE_SLOT};
+        let mark = crate::clients::Client::Node.mark(false);
+        self.save_meta(crate::clients::Client::SLOT, Class::Ordered, &mark).unwrap();
         self.save_meta(NODE_SLOT, Class::Ordered, &[1; 17]).unwrap();
         self.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, members).unwrap();
     }

@@ -396,7 +396,7 @@ impl DamagedLog {
     /// repair.
     ///
     /// Peers supply no metadata. If a lost batch may have changed an ordered slot, the log reports
-    /// [`Log::maybe_lost`], unless `promises` has slot 10, in which `hardlog-raft` records that.
+    /// [`Log::maybe_lost`]. `hardlog-raft` records that itself instead.
     ///
     /// After an error, call [`Log::examine`] again. The staged data is kept.
     ///

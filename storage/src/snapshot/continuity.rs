@@ -67,7 +67,7 @@ impl Tags {
         match client {
             Some(Client::Openraft) => Self::Leaders,
             Some(Client::RaftRs) => Self::Kinds,
-            Some(Client::Companion) | None => Self::Unknown,
+            Some(Client::Node | Client::Companion) | None => Self::Unknown,
         }
     }
 

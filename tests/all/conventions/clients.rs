@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use super::{Source, sources};
 
 /// Each crate that writes logs for an application, and the code with which it marks them.
-const CLIENTS: [(&str, &str); 4] = [
+const CLIENTS: [(&str, &str); 5] = [
     ("adapters/core/", "client.mark("),
     ("adapters/openraft/", "prepare_log(&mut log, Client::Openraft)"),
     ("adapters/raft-engine/", "OWNER_SLOT"),
     ("adapters/raft-rs/", "prepare_log(&mut storage.log, Client::RaftRs)"),
+    ("raft/", "Client::Node.mark(false)"),
 ];
 
 /// The files outside `clients/` that name a slot of a client. None of them may infer the client.

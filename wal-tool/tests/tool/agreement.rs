@@ -144,6 +144,8 @@ fn the_advice_says_how_a_node_gets_its_lost_identity_back() {
         let home = set_up(&[]);
         let (home, dir) = (home.path(), home.path().join("n1"));
         let (mut log, _) = Log::open(&dir, options().create_if_missing(true)).expect("create");
+        let mark = hardlog::internal::Client::Node.mark(false);
+        log.save_meta(u64::MAX, Class::Ordered, &mark).expect("mark the log");
         log.save_meta(NODE_SLOT, Class::Ordered, &[1; 17]).expect("save the identity");
         log.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, b"founders").expect("save the members");
         log.sync().expect("sync the log");

@@ -137,7 +137,12 @@ fn the_record_of_an_adapter_is_acknowledged_too() {
 fn a_node_of_hardlog_raft_is_sent_to_its_own_procedure() {
     use hardlog::internal::slots::{FIRST_MEMBERS_SLOT, NODE_SLOT};
 
-    let home = truncated_with_slots(&[(NODE_SLOT, &[1; 17]), (FIRST_MEMBERS_SLOT, b"members")]);
+    let mark = hardlog::internal::Client::Node.mark(false);
+    let home = truncated_with_slots(&[
+        (u64::MAX, &mark),
+        (NODE_SLOT, &[1; 17]),
+        (FIRST_MEMBERS_SLOT, b"members"),
+    ]);
     assert!(follow_advice(home.path()).contains("rescue"));
     let refused = tool(home.path(), "acknowledge-loss n1");
     assert!(code(&refused) == 6 && text(&refused.stderr).contains("rescue"), "{refused:?}");

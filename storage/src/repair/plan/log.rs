@@ -477,7 +477,7 @@ impl LogPlanner<'_> {
         let LogSource { store, log, .. } = self.ours;
         let damaged = log.lost_in.max(log.corruption().map(|cause| cause.segment));
         let is_recorded =
-            |all: &[(u64, Bytes)]| all.iter().any(|(key, _)| records_stale_slots(*key));
+            |all: &[(u64, Bytes)]| all.iter().any(|(key, value)| records_stale_slots(*key, value));
         damaged == Some(store.newest().header.id) && !self.peer_slots.is_none_or(is_recorded)
     }
 
