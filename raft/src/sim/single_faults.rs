@@ -126,7 +126,7 @@ fn params(disk: &SimFs, heals: bool, abstain: bool) -> NodeParams {
         configured: VOTERS.into(),
         config: Config { abstain, ..Config::production() },
         policy: Policy::default(),
-        options: options().create_if_missing(true).on_damage(on_damage),
+        options: options().create_if_missing(disk.names(Dir::Root).is_empty()).on_damage(on_damage),
         heals,
         believes_slots: false,
         disk: disk.clone(),
