@@ -35,7 +35,8 @@ pub(crate) const INTERRUPTED: u8 = 130;
 pub(crate) const CODES: &str = "\
 Exit codes:
   0    clean
-  1    the log opens: after a torn write, with a loss, or with corrupt groups
+  1    the log opens: after a torn write, with a loss, or with corrupt groups;
+       or a comparison is inconclusive
   2    invalid arguments
   3    damage that needs peers or a repair, or replicas conflict
   4    I/O error, or not a log

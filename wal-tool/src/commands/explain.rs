@@ -305,7 +305,7 @@ fn replicas(code: Code) -> Explanation {
              committed. As a note, this is the normal result of an election: a former leader \
              failed to replicate the entries to a majority. As an error, it violates Log \
              Matching: the replicas agree on a later entry, or have different payloads for the \
-             same index and term.",
+             same index and a term above 0.",
             "None for a note, because the next leader overwrites these entries. For an error, a \
              leader could mistake different logs for identical ones.",
             "None for a note. For an error, proceed as for W601.",
