@@ -6,24 +6,21 @@ use hardlog::{
     Groups, Log, Options,
     fs::{
         Dir,
-        sim::{Call, SimFs},
+        sim::{Call, ENOSPC, Effect, Fault, SimFs, When},
     },
     inspect::{Outcome, VerifyOptions, verify},
-    internal::layout::segment_name,
 };
 use hardlog_tests::files;
 
 const LAST: &[u8] = b"the last synced payload";
 
-/// Writes one synced batch of about `len` bytes, and then `unsynced_len` more. Returns the segment.
-fn write(log: &mut Log, len: usize, unsynced_len: usize) -> String {
+/// Writes one synced batch of about `len` bytes, and then `unsynced_len` more.
+fn write(log: &mut Log, len: usize, unsynced_len: usize) {
     log.save_vote(1, 1).unwrap();
     log.append_commands(1, [vec![7; len], LAST.to_vec()]).unwrap();
-    let segment = segment_name(log.incarnation());
     log.append_commands(1, (unsynced_len > 0).then(|| vec![8; unsynced_len])).unwrap();
     log.sync().unwrap();
     log.append_commands(1, (unsynced_len > 0).then(|| vec![9; unsynced_len])).unwrap();
-    segment
 }
 
 #[test]
@@ -38,17 +35,38 @@ fn a_drop_records_what_is_durable_and_syncs_nothing() {
             } else {
                 Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap()
             };
-            let segment = write(&mut log, len, unsynced_len);
+            write(&mut log, len, unsynced_len);
             let (_reader, _syncer) = (log.reader(), log.syncer());
             let sync_count = fs.count(Call::Sync);
             drop(log);
             assert_eq!(fs.count(Call::Sync), sync_count, "{len} bytes");
-
-            let bytes = fs.read_file(Dir::Root, &segment).unwrap();
-            let at = files::find_all(&bytes, LAST).next().unwrap() as u64;
-            fs.zero(Dir::Root, &segment, at..at + 4);
-            let report = verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
-            assert_eq!(report.outcome(), Outcome::Damaged, "{len} bytes, groups: {has_groups}");
+            assert_eq!(after_damage(&fs), Outcome::Damaged, "{len} bytes, groups: {has_groups}");
         }
     }
+}
+
+/// A program that passes the error on drops its log next.
+#[test]
+fn a_drop_after_a_failed_write_records_what_is_durable() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), Options::new().background(false)).unwrap();
+    write(&mut log, 100, 0);
+    fs.inject(Fault::from_then_on(
+        When::Kind(Call::Write, fs.count(Call::Write)),
+        Effect::Fail(ENOSPC),
+    ));
+    log.append_commands(1, ["refused"]).unwrap_err();
+    fs.clear_faults();
+    drop(log);
+    assert_eq!(after_damage(&fs), Outcome::Damaged);
+}
+
+/// Damages every copy of the last synced payload.
+fn after_damage(fs: &SimFs) -> Outcome {
+    for name in fs.names(Dir::Root) {
+        let bytes = fs.read_file(Dir::Root, &name).unwrap_or_default();
+        files::find_all(&bytes, LAST)
+            .for_each(|at| fs.zero(Dir::Root, &name, at as u64..at as u64 + 4));
+    }
+    verify(fs, VerifyOptions::new(), &mut |_| {}).unwrap().outcome()
 }

@@ -44,10 +44,9 @@ impl Writer {
         Ok(appended)
     }
 
-    /// Whether the active segment takes writes, and has durable batches that no marker records.
+    /// Whether the log has durable batches that no marker records.
     pub(crate) fn needs_idle_marker(&self) -> bool {
-        let offsets = self.stream.offsets();
-        !self.stream.health.is_halted() && offsets.durable() > offsets.marker_seq()
+        self.stream.offsets().durable() > self.stream.offsets().marker_seq()
     }
 
     pub(crate) fn write_marker(&mut self, occasion: Occasion) -> Result<bool> {

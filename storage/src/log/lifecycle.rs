@@ -33,7 +33,8 @@ impl Log {
     }
 
     /// Syncs, then writes and syncs a marker that proves the last batch durable, and closes the
-    /// handle. Dropping a log does not sync: it only writes a marker for what is already durable.
+    /// handle. Dropping a log does not sync: it only writes a marker for what is already
+    /// durable, which takes a new segment if a write has failed.
     ///
     /// # Errors
     /// `Io`, `Full`, `Poisoned`.

@@ -182,6 +182,11 @@ impl Wal {
         self.request_thread.wake.stop();
         self.scrub_thread.wake.stop();
         let reclaimer = self.reclaimer();
+        let is_unwritable = self.health.is_halted() && self.health.check_poison().is_ok();
+        if is_unwritable && self.writer().needs_idle_marker() {
+            // After a failed write, only a successor can take the marker.
+            self.report("replace the active segment", self.rotator().resume());
+        }
         // Wait for a running sync: if it fails, it creates a segment, and that must not happen
         // after the directory lock is released.
         let sync_guard = self.sync_lock();

@@ -97,7 +97,7 @@ impl Worker {
             wal.rotation.sync_ahead();
         }
         let until_idle = wal.options.idle_marker.saturating_sub(now - self.written_at);
-        if until_idle.is_zero() && wal.writer().needs_idle_marker() {
+        if until_idle.is_zero() && !wal.health.is_halted() && wal.writer().needs_idle_marker() {
             wal.report("write an idle marker", wal.write_marker().map(drop));
         }
         wal.indexes.finish_rotations();
