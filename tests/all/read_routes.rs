@@ -223,3 +223,20 @@ fn no_route_takes_a_shortage_or_a_denied_permission_for_damage() {
         }
     }
 }
+
+/// A node must not acknowledge an entry that it has lost, so the check cannot be skipped.
+#[test]
+fn a_shortage_fails_the_check_of_uncommitted_entries() {
+    let store = Store { count: 8, compression: false, place: Place::Sealed };
+    let (fs, groups, mut log) = store.create(|_, _| ());
+    log.save_commit(1).unwrap();
+    drop(log);
+    groups.close().unwrap();
+    lose(&fs, store.last());
+    let groups = Groups::open_on(Arc::new(fs.clone()), store.options()).unwrap().0;
+    let when = When::Kind(Call::Read, fs.count(Call::Read));
+    fs.inject(Fault::from_then_on(when, Effect::Fail(libc::ENOMEM)));
+    assert!(groups.get(KEY).unwrap_err().is_shortage());
+    fs.clear_faults();
+    assert_eq!(groups.get(KEY).unwrap().faulty_entries().len() as u64, store.count);
+}

@@ -99,7 +99,7 @@ pub(super) fn commit(
     for log in logs.iter() {
         log.faulty.defer_warnings();
     }
-    if !faulty.search(&wal, &logs) && wal.options.on_damage == OnDamage::Refuse {
+    if !faulty.search(&wal, &logs)? && wal.options.on_damage == OnDamage::Refuse {
         Damage::new(&*wal.fs, &inventory, wal.codec(), &wal.options).refuse_corrupt_payloads()?;
     }
     // An error fails the open, because a read-only log becomes writable again at its next write.
@@ -126,9 +126,9 @@ pub(super) fn commit(
         // Without space for the ballast the log still opens, and recreates the ballast files later.
         let _ = wal.writer().restock();
     }
-    faulty.read(&wal, &logs, report.read_only.is_none());
+    faulty.read(&wal, &logs, report.read_only.is_none())?;
     if wal.options.on_damage == OnDamage::Faulty {
-        read_uncommitted(&wal, &wal.group0);
+        read_uncommitted(&wal, &wal.group0)?;
         report.faulty = wal.group0.faulty_entries().into_iter().map(|entry| entry.id).collect();
     }
     for log in logs.iter() {

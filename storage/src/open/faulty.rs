@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use crate::{
     batch::groups::GroupNumber,
     entry::EntryId,
-    error::Error,
+    error::{Error, Result},
     layout::SegmentId,
     read::{
         faulty::search::{Search, read_errors},
@@ -42,7 +42,10 @@ pub(super) struct Suspects {
 impl Suspects {
     /// Reads each `searched` segment once, which records its faulty entries and whether it needs the
     /// damage flag. Returns whether all their live entries are readable. Writes nothing.
-    pub(super) fn search(&self, wal: &Wal, logs: &[Arc<PublishedLog>]) -> bool {
+    ///
+    /// # Errors
+    /// As [`unless_damage`].
+    pub(super) fn search(&self, wal: &Wal, logs: &[Arc<PublishedLog>]) -> Result<bool> {
         let mut searched = wal.sealed_segments();
         searched.retain(|segment| self.searched.contains(&segment.id()));
         // The damage may lie beneath the page cache, which outlives a process.
@@ -56,23 +59,30 @@ impl Suspects {
             let mut errors = search.read_others().peekable();
             let is_readable = errors.peek().is_none();
             // The remaining reads record their faulty entries too.
-            errors.filter(|e| matches!(e, Error::Io { .. })).take(IO_ERRORS_MAX).for_each(drop);
+            unless_damage(errors.filter(|e| matches!(e, Error::Io { .. })).take(IO_ERRORS_MAX))?;
             if has_gap || !is_readable {
                 wal.read_shared.damaged_segments.insert(segment.id());
             }
             are_all_readable &= is_readable;
         }
-        are_all_readable
+        Ok(are_all_readable)
     }
 
     /// Reads the suspected and the abandoned entries of `logs`, which records those that are faulty.
     /// A flagged segment without any loses its flag, if the log is `is_writable`. Otherwise the
     /// refills and trims that have replaced its faulty entries may not be durable yet.
-    pub(super) fn read(&self, wal: &Wal, logs: &[Arc<PublishedLog>], is_writable: bool) {
+    ///
+    /// # Errors
+    /// As [`unless_damage`].
+    pub(super) fn read(
+        &self,
+        wal: &Wal,
+        logs: &[Arc<PublishedLog>],
+        is_writable: bool,
+    ) -> Result<()> {
         for (number, id) in &self.entries {
             if let Ok(at) = logs.binary_search_by_key(number, |log| log.number) {
-                // A read that finds damage records the entry as faulty.
-                let _ = logs[at].read(&logs[at].version(), id.index);
+                unless_damage(logs[at].read(&logs[at].version(), id.index).err())?;
             }
         }
         let damaged = &wal.read_shared.damaged_segments;
@@ -82,12 +92,23 @@ impl Suspects {
         for &segment in &self.flagged {
             damaged.set_flagged(segment, true);
         }
-        read_abandoned(logs);
+        read_abandoned(logs)
     }
 }
 
+/// Consumes the errors of reads. Those that have found damage have recorded their faulty entries.
+///
+/// # Errors
+/// One that says nothing about the data, because an entry is then neither verified nor faulty.
+fn unless_damage(errors: impl IntoIterator<Item = Error>) -> Result<()> {
+    errors
+        .into_iter()
+        .find(|e| matches!(e, Error::Io { .. }) && !e.shows_loss())
+        .map_or(Ok(()), Err)
+}
+
 /// Reads the entries that a rewrite has stored without their payload.
-fn read_abandoned(logs: &[Arc<PublishedLog>]) {
+fn read_abandoned(logs: &[Arc<PublishedLog>]) -> Result<()> {
     // The index cannot tell them from empty entries, of which every idle group may have one. Each
     // batch is therefore checked once, instead of once per group.
     let mut batches = BTreeMap::new();
@@ -98,21 +119,26 @@ fn read_abandoned(logs: &[Arc<PublishedLog>]) {
             let is_suspect = *batch.or_insert_with(|| log.may_hold_abandoned(segment, run.offset));
             if is_suspect && run.first.index >= version.state.first {
                 // The read of an abandoned entry fails, which records it as faulty.
-                let _ = log.read(&version, run.first.index);
+                unless_damage(log.read(&version, run.first.index).err())?;
             }
         }
     }
+    Ok(())
 }
 
 /// Reads a group's entries after its commit index, if it has one, to detect corruption. The index
 /// file of a sealed segment does not reveal new corruption, and a node must not acknowledge an
 /// entry whose payload it has lost.
-pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<PublishedLog>) {
+///
+/// # Errors
+/// As [`unless_damage`].
+pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<PublishedLog>) -> Result<()> {
     let version = log.version();
     let commit = version.state.hard_state.commit;
     if commit > 0 {
         let first = commit.saturating_add(1).max(version.state.first);
-        read_errors(log, first..version.state.next, UNCOMMITTED_READ_MAX).for_each(drop);
+        unless_damage(read_errors(log, first..version.state.next, UNCOMMITTED_READ_MAX))?;
     }
     log.resolve_failed_reads(|pause| wal.fs.wait(pause));
+    Ok(())
 }

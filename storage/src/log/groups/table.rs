@@ -70,7 +70,8 @@ impl GroupTable {
     pub(super) fn check(&self, log: &Arc<PublishedLog>) -> Result<()> {
         if log.checked.get().is_none() {
             self.check_intact(log)?;
-            log.checked.get_or_init(|| open::read_uncommitted(self.engine.wal(), log));
+            open::read_uncommitted(self.engine.wal(), log)?;
+            log.checked.get_or_init(|| ());
         }
         Ok(())
     }
