@@ -9,6 +9,7 @@ mod envelopes;
 mod groups;
 mod guarded_end;
 mod packed;
+mod snapshot_digests;
 mod staged;
 
 use std::{

@@ -15,9 +15,9 @@
 //!
 //! See "Snapshot file" in `docs/format.md`.
 //!
-//! INVARIANT: the chunk and trailer CRCs are seeded with the header CRC, which covers a random salt
-//! for this file. A chunk's CRC also covers its number, so a chunk is valid at only one offset of
-//! one file.
+//! INVARIANT: the checksums of the chunks and the trailer are seeded with the header CRC, which covers
+//! a random salt for this file. That of a chunk also covers its number, so a chunk is valid at only
+//! one offset of one file.
 //!
 //! INVARIANT: the header and trailer determine the offset and length of every chunk. A reader can
 //! seek directly to any byte, and only compares a chunk's length field with the expected value.
@@ -26,6 +26,7 @@ use std::path::Path;
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use crc32fast::Hasher;
+use twox_hash::XxHash3_64;
 
 use crate::{
     entry::{EntryId, INDEX_MAX, LogId},
@@ -62,6 +63,8 @@ pub(crate) const MAJOR: u16 = 1;
 pub(crate) const MINOR: u16 = 0;
 /// CRC-32/IEEE.
 const CHECKSUM_CRC32: u16 = 1;
+/// As [`CHECKSUM_CRC32`], but the metadata and the chunks have a [`digest`] in place of their CRCs.
+const CHECKSUM_DIGESTS: u16 = 2;
 
 /// The positions of the fields in the header. The CRC covers all bytes before it.
 pub(crate) mod header_field {
@@ -103,11 +106,43 @@ pub(crate) struct SnapshotHeader {
     /// The stored length of every chunk except the last.
     pub(crate) chunk_size: u32,
     pub(crate) meta_len: u32,
+    /// See [`Self::checksum_of_meta`].
     pub(crate) meta_crc: u32,
     pub(crate) is_encrypted: bool,
+    /// A CRC [does not show](crate::batch::digest) a lost sector among records that have their own.
+    pub(crate) has_digests: bool,
 }
 
 impl SnapshotHeader {
+    pub(crate) fn checksum_of_meta(&self, meta: &[u8]) -> u32 {
+        if self.has_digests { digest(self.salt, meta) } else { crc32fast::hash(meta) }
+    }
+
+    /// Encodes the header of chunk `number`, and returns it with a hasher of the `stored` bytes.
+    ///
+    /// Combining hashers lets the chunk, payload and file CRCs share one pass over the payload.
+    pub(crate) fn chunk_header(
+        &self,
+        header_crc: u32,
+        number: u64,
+        stored: &[u8],
+    ) -> ([u8; CHUNK_HEADER_LEN], Hasher) {
+        let len = u32::try_from(stored.len()).expect("a chunk is at most 16 MiB");
+        let mut body = Hasher::new();
+        body.update(stored);
+        let checksum = if self.has_digests {
+            digest(u64::from(header_crc) << 32 ^ number, stored)
+        } else {
+            let mut crc = seeded(header_crc, &number.to_le_bytes());
+            crc.update(&len.to_le_bytes());
+            crc.combine(&body);
+            crc.finalize()
+        };
+        let mut out = [0; CHUNK_HEADER_LEN];
+        LE::write_u32_into(&[len, checksum], &mut out);
+        (out, body)
+    }
+
     /// Returns the associated data for one of this file's envelopes.
     pub(crate) fn context(&self, part: SnapshotPart) -> Context {
         Context::snapshot(self.log_id, self.id, self.salt, part)
@@ -133,7 +168,8 @@ impl SnapshotHeader {
         out[header_field::MAGIC].copy_from_slice(&MAGIC);
         LE::write_u16(&mut out[header_field::MAJOR], MAJOR);
         LE::write_u16(&mut out[header_field::MINOR], MINOR);
-        LE::write_u16(&mut out[header_field::CHECKSUM_KIND], CHECKSUM_CRC32);
+        let checksum_kind = if self.has_digests { CHECKSUM_DIGESTS } else { CHECKSUM_CRC32 };
+        LE::write_u16(&mut out[header_field::CHECKSUM_KIND], checksum_kind);
         // Bytes 14..16 are zero. Bytes 16..40 are feature flags.
         let features = if self.is_encrypted { ENCRYPTED } else { 0 };
         LE::write_u64(&mut out[header_field::INCOMPAT], features);
@@ -163,7 +199,8 @@ impl SnapshotHeader {
         let features = LE::read_u64(&raw[header_field::INCOMPAT]);
         let incompat = features & !(ENCRYPTED & SUPPORTED_FEATURES);
         let checksum_kind = LE::read_u16(&raw[header_field::CHECKSUM_KIND]);
-        if major != MAJOR || incompat != 0 || checksum_kind != CHECKSUM_CRC32 {
+        let has_digests = checksum_kind == CHECKSUM_DIGESTS;
+        if major != MAJOR || incompat != 0 || !has_digests && checksum_kind != CHECKSUM_CRC32 {
             let found = format!("{major}.{minor}, features {incompat:#x}");
             let supported = format!("{MAJOR}.{MINOR}");
             return Err(Error::NewerFormat { path: path.into(), found, supported });
@@ -185,7 +222,10 @@ impl SnapshotHeader {
             return Err(damage(Reason::Meaning));
         }
         let id = EntryId { index, term, tag };
-        Ok((Self { log_id, id, salt, chunk_size, meta_len, meta_crc, is_encrypted }, crc))
+        Ok((
+            Self { log_id, id, salt, chunk_size, meta_len, meta_crc, is_encrypted, has_digests },
+            crc,
+        ))
     }
 }
 
@@ -247,21 +287,9 @@ fn seeded(header_crc: u32, bytes: &[u8]) -> Hasher {
     hasher
 }
 
-/// Encodes the header of chunk `number`. `body` must have hashed exactly the chunk's `len` bytes.
-///
-/// Combining hashers lets the chunk, payload and file CRCs share one pass over the payload.
-pub(crate) fn chunk_header(
-    header_crc: u32,
-    number: u64,
-    len: u32,
-    body: &Hasher,
-) -> [u8; CHUNK_HEADER_LEN] {
-    let mut crc = seeded(header_crc, &number.to_le_bytes());
-    crc.update(&len.to_le_bytes());
-    crc.combine(body);
-    let mut out = [0; CHUNK_HEADER_LEN];
-    LE::write_u32_into(&[len, crc.finalize()], &mut out);
-    out
+#[expect(clippy::cast_possible_truncation, reason = "the fields have room for the low 32 bits")]
+fn digest(seed: u64, bytes: &[u8]) -> u32 {
+    XxHash3_64::oneshot_with_seed(seed, bytes) as u32
 }
 
 /// The layout of a snapshot file, computed from its header and the stored length of its chunks.

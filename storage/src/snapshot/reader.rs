@@ -21,7 +21,7 @@ use super::{
     SnapshotInfo, SnapshotOffer,
     format::{
         CHUNK_HEADER_LEN, FileLayout, HEADER_LEN, SnapshotHeader, TRAILER_LEN, Trailer,
-        chunk_header, decode_closing, header_field,
+        decode_closing, header_field,
     },
 };
 use crate::{
@@ -140,7 +140,9 @@ impl SnapshotReader {
 
         // Decoding the header checked that this is at most about 64 KiB.
         let meta = read(HEADER_LEN as u64, header.meta_len as usize)?;
-        if meta.len() < header.meta_len as usize || crc32fast::hash(&meta) != header.meta_crc {
+        if meta.len() < header.meta_len as usize
+            || header.checksum_of_meta(&meta) != header.meta_crc
+        {
             return Err(damage(HEADER_LEN as u64, Reason::Snapshot));
         }
         let encoding = match header.is_encrypted.then(|| KeyBlock::decode(&meta)) {
@@ -351,9 +353,8 @@ impl SnapshotReader {
                 read_full(&*self.file, step, at).map_err(|e| Error::io("read", &self.path, e))?;
             after_step(step.len() as u64);
         }
-        let mut body = Hasher::new();
-        body.update(&self.buf[CHUNK_HEADER_LEN..]);
-        let header = chunk_header(self.header_crc, number, len, &body);
+        let stored = &self.buf[CHUNK_HEADER_LEN..];
+        let (header, body) = self.header.chunk_header(self.header_crc, number, stored);
         if got < self.buf.len() || self.buf[..CHUNK_HEADER_LEN] != header {
             return Err(self.damage_at(offset));
         }

@@ -30,8 +30,7 @@ use crc32fast::Hasher;
 use super::{
     SnapshotReader, SnapshotStore,
     format::{
-        CHUNK_HEADER_LEN, FileLayout, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, chunk_header,
-        encode_closing,
+        CHUNK_HEADER_LEN, FileLayout, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, encode_closing,
     },
     space::Claim,
 };
@@ -140,6 +139,8 @@ impl SnapshotWriter {
             meta_len: 0,
             meta_crc: 0,
             is_encrypted: key_block.is_some(),
+            // No two ciphertexts have the same CRC by their structure.
+            has_digests: key_block.is_none(),
         };
         let mut field =
             codec.encrypt(header.context(SnapshotPart::Meta), Bytes::copy_from_slice(meta))?;
@@ -147,7 +148,7 @@ impl SnapshotWriter {
             field = [&block.as_bytes()[..], &field].concat().into();
         }
         header.meta_len = u32::try_from(field.len()).expect("the caller has checked the length");
-        header.meta_crc = crc32fast::hash(&field);
+        header.meta_crc = header.checksum_of_meta(&field);
         Ok((header, field))
     }
 
@@ -295,16 +296,14 @@ impl SnapshotWriter {
         if self.header.is_encrypted {
             self.encrypt_chunk()?;
         }
-        let mut body = Hasher::new();
-        body.update(&self.buf[CHUNK_HEADER_LEN..]);
-        let len = self.buf.len() - CHUNK_HEADER_LEN;
-        let len_field = u32::try_from(len).expect("a chunk is at most 16 MiB");
+        let stored = &self.buf[CHUNK_HEADER_LEN..];
+        let len = stored.len();
         debug_assert!(
-            (1..=self.header.chunk_size).contains(&len_field),
+            (1..=self.header.chunk_size as usize).contains(&len),
             "a chunk has {len} bytes, but the chunk size is {}",
             self.header.chunk_size
         );
-        let header = chunk_header(self.header_crc, self.chunk_count, len_field, &body);
+        let (header, body) = self.header.chunk_header(self.header_crc, self.chunk_count, stored);
         self.buf[..CHUNK_HEADER_LEN].copy_from_slice(&header);
         self.file_hasher.update(&header);
         self.file_hasher.combine(&body);

@@ -155,6 +155,25 @@ fn another_logs_snapshot_and_another_entrys_file_are_refused() {
     assert_eq!(store.list().unwrap().len(), 2);
 }
 
+/// Records that end in their own CRC can replace each other without changing any CRC around them.
+#[test]
+fn a_record_with_the_same_crc_cannot_replace_another() {
+    let record = |id| hardlog_effort::payloads::Payloads::colliding(1).incompressible(id, 64);
+    let (fs, store, _) = small();
+    let mut writer = store.begin(ID, &record(1)).unwrap();
+    std::io::Write::write_all(&mut writer, &record(2)).unwrap();
+    writer.commit().unwrap();
+    let file = fs.read_file(Dir::Snapshots, &name(ID)).unwrap();
+    for lost in [record(1), record(2)] {
+        let mut bad = file.clone();
+        let at = file.windows(64).position(|it| it == lost).unwrap();
+        bad[at..at + 64].copy_from_slice(&record(3));
+        assert_eq!(crc32fast::hash(&bad), crc32fast::hash(&file));
+        with(&fs, &bad);
+        assert_eq!(reason(&store.verify(ID).unwrap_err()), Reason::Snapshot);
+    }
+}
+
 /// Applies `change` to the file's header and recomputes the header CRC.
 fn forged(file: &[u8], change: impl Fn(&mut [u8])) -> Vec<u8> {
     let mut bad = file.to_vec();

@@ -48,10 +48,7 @@ impl Parts {
         let (front, header_crc) = self.header.encode();
         let mut file = [&front[..], &self.meta].concat();
         for (chunk, number) in self.chunks.iter().zip(0..) {
-            let mut body = crc32fast::Hasher::new();
-            body.update(chunk);
-            let len = u32::try_from(chunk.len()).unwrap();
-            file.extend(format::chunk_header(header_crc, number, len, &body));
+            file.extend(self.header.chunk_header(header_crc, number, chunk).0);
             file.extend(chunk);
         }
         file.extend(&self.closing);
