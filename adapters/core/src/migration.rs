@@ -324,13 +324,10 @@ impl Migration {
         &self.finished
     }
 
-    /// For adapters: fails with `EmptySource` if no source has ever held an entry or a vote. A
+    /// Fails with `EmptySource` if no source has ever held an entry or a vote. A
     /// store that is opened at a wrong path is usually created empty, and a node that started on
     /// its copy could vote twice.
-    ///
-    /// # Errors
-    /// `EmptySource`.
-    pub fn check_not_empty(&self) -> Result<()> {
+    fn check_not_empty(&self) -> Result<()> {
         let is_empty = self.finished.iter().all(|copied| copied.is_empty);
         if is_empty { Err(MigrationError::EmptySource) } else { Ok(()) }
     }
@@ -345,9 +342,10 @@ impl Migration {
     /// the source, call [`finish_move`](Self::finish_move) instead.
     ///
     /// # Errors
-    /// `Incomplete`, `Mismatch`, `Target`, `Io`. The target then holds no log, unless only the
+    /// `Incomplete`, `EmptySource`, `Mismatch`, `Target`, `Io`. The target then holds no log, unless only the
     /// final directory sync failed, in which case it is complete.
     pub fn finish(self) -> Result<()> {
+        self.check_complete().and(self.check_not_empty())?;
         self.publish(mark_as_copy)
     }
 
@@ -357,6 +355,7 @@ impl Migration {
     /// # Errors
     /// As [`finish`](Self::finish).
     pub fn finish_move(self) -> Result<()> {
+        self.check_complete().and(self.check_not_empty())?;
         self.publish(|_| Ok(()))
     }
 

@@ -121,7 +121,6 @@ pub fn migrate<S: Storage>(
 ) -> Result<()> {
     let mut migration = Migration::begin(dir, options)?;
     copy_log(source, &mut migration, None)?;
-    migration.check_not_empty()?;
     migration.finish()
 }
 

@@ -344,7 +344,7 @@ fn publish(mut migration: Migration, marker: Option<&Marker>) -> Result<()> {
     marker.map_or(Ok(()), |marker| marker.set_pending(&staged.staging.0, &log))?;
     drop(log);
     // The marker retires the old store before the log is returned.
-    migration.finish_move()
+    migration.publish(|_| Ok(()))
 }
 
 /// A missing or empty old store may be a volume that is not mounted. Later starts ignore it.

@@ -44,6 +44,17 @@ fn one_failed_copy_fails_the_whole_migration() {
 }
 
 #[test]
+fn no_empty_source_is_published() {
+    for finish in [Migration::finish, Migration::finish_move] {
+        let root = tempfile::tempdir().unwrap();
+        let mut migration = Migration::begin(root.path().join("log"), options()).unwrap();
+        migration.start_log(None).unwrap().finish();
+        assert!(matches!(finish(migration), Err(MigrationError::EmptySource)));
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+    }
+}
+
+#[test]
 fn a_copy_votes_only_after_a_move() {
     for is_move in [false, true] {
         let home = tempfile::tempdir().unwrap();

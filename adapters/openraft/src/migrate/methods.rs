@@ -23,7 +23,6 @@ macro_rules! migration_methods {
         ) -> Result<()> {
             let mut migration = Migration::begin(dir, options)?;
             Self::copy_log(source, &mut migration, None).await?;
-            migration.check_not_empty()?;
             migration.finish()
         }
 
