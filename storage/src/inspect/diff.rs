@@ -109,6 +109,10 @@ pub enum Doubt {
     Tails(usize, usize),
     /// The snapshots of this entry differ. An application may encode one state in several ways.
     Snapshots(Index),
+    /// Entries of openraft have the same id but other bytes, which may also be another encoding.
+    Encodings,
+    /// The directories have groups, but only their default logs were compared.
+    Groups,
 }
 
 /// A violation of a Raft safety property, with the index at which it was found.
@@ -197,7 +201,11 @@ pub fn diff(all: &[&dyn Fs], group: Option<u64>, keys: &[MasterKey]) -> Result<D
         Ok::<_, Error>(())
     })?;
     comparison.add_snapshots(snapshots::compare(all, &windows)?);
-    Ok(comparison.report())
+    let mut report = comparison.report();
+    if group.is_none() && windows.iter().any(|it| it.report().added().next().is_some()) {
+        report.doubts.push(Doubt::Groups);
+    }
+    Ok(report)
 }
 
 /// The parts of an entry that are compared.

@@ -128,6 +128,13 @@ fn doubt(doubt: Doubt, dirs: &[PathBuf]) -> String {
             "the snapshots of entry {index} hold different states, unless the application can \
              encode one state in several ways; compare the state machines"
         ),
+        Doubt::Encodings => "entries with the same id hold different commands, unless the \
+                             application can encode one command in several ways; compare the \
+                             state machines"
+            .to_owned(),
+        Doubt::Groups => {
+            "only the default logs were compared; pass --group KEY for each group".to_owned()
+        }
     }
 }
 

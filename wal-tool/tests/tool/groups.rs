@@ -53,6 +53,7 @@ fn commands_show_the_selected_group() {
         assert_eq!(text(&same.stdout), exported, "{key}");
         assert_eq!(json(home.path(), &format!("stats many --group {key}"))["damage"], 0);
     }
+    assert_eq!(code(&tool(home.path(), "diff many many")), 1, "no group was compared");
     let same = run("diff many corrupted --group 7");
     assert!(text(&same.stdout).contains("CONSISTENT  300 indexes"), "{same:?}");
     let snapshots = text(&run("snapshot ls many").stdout);

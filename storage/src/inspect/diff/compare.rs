@@ -203,6 +203,7 @@ impl Comparison {
         let mut doubts = self.unrelated();
         doubts.extend(tails.into_iter().flatten());
         doubts.extend(differing.map(|it| Doubt::Snapshots(it.index)));
+        doubts.extend((self.encoded_differently > 0).then_some(Doubt::Encodings));
         let Self { replicas, common, compared, encoded_differently, snapshots, .. } = self;
         DiffReport {
             replicas,

@@ -255,6 +255,7 @@ fn only_the_mark_of_openraft_excuses_different_payloads_or_moves_the_commit_inde
             let report = compare(&[other, &log(2, &[1, 1, 1], client)]);
             assert_eq!((report.is_consistent(), report.common), (client == openraft, None));
             assert_eq!(report.encoded_differently, if client == openraft { 3 } else { 0 });
+            assert_eq!(report.doubts.contains(&Doubt::Encodings), client == openraft);
         }
     }
     let report = compare(&[&marked, &log(1, &[1, 1, 2], openraft)]);
