@@ -136,7 +136,7 @@ impl Outcome {
                  values at once",
             ),
             Self::NotKept => Reply::error(
-                "NOTKEPT the write was executed, but its reply exceeds the 16 MiB for the results \
+                "NOTKEPT the command was executed, but its reply exceeds the 16 MiB for the results \
                  of a transaction: use smaller transactions",
             ),
             Self::Unreadable => Reply::error("ERR this version cannot decode the log entry"),

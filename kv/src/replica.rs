@@ -366,5 +366,5 @@ impl Refusal {
 
 /// The reply to a write whose own reply was dropped because of the client memory limit.
 pub(crate) fn not_kept() -> Reply {
-    Reply::error("NOTKEPT the write was applied, but its reply exceeds client-memory")
+    Reply::error("NOTKEPT the command was executed, but its reply exceeds client-memory")
 }

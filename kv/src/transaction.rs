@@ -117,6 +117,12 @@ impl Transaction {
         }
         // Even without a step, the reply tells the client whether a watched key was written.
         let is_watched = watched.first().is_some();
+        if !is_watched && watched.is_incomplete() {
+            return Err(Reply::error(
+                "EXECABORT repeat the transaction from its WATCH: the last WATCH on this \
+                 connection was refused",
+            ));
+        }
         if self.count == 0 && !is_watched {
             return Err(self.answers.merge(Vec::new()));
         }

@@ -20,11 +20,14 @@
 //! | `MOVED`, `CLUSTERDOWN` | Continue on another node | nil | `ERR`, once |
 //! | `TRYAGAIN` | Repeat the request here | `EXECABORT` | Unchanged: the keys stay watched |
 //!
+//! A client may have sent its transaction before it reads that the WATCH was refused. So EXEC does
+//! nothing while the key of a refused WATCH is not watched.
+//!
 //! INVARIANT: every write of a client is proposed through [`Proposer`], and reaches the log in the
 //! order of its number, or not at all.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
 };
 
@@ -42,6 +45,9 @@ use crate::{
 
 /// The memory per watched key besides its bytes, in the connection and in the store.
 const KEY_OVERHEAD: usize = 256;
+/// How many keys of refused WATCH commands a connection remembers, and how long they may be.
+const REFUSED_KEYS_MAX: usize = 16;
+const REFUSED_KEY_LEN_MAX: usize = 1024;
 
 /// The keys that a connection watches.
 #[derive(Debug, Default)]
@@ -52,6 +58,10 @@ pub(crate) struct Watched {
     bytes: usize,
     /// The client was told that the transaction cannot succeed on this node.
     is_lost: bool,
+    /// The keys whose WATCH was refused, and has not succeeded since.
+    refused: BTreeSet<Bytes>,
+    /// A refused key was not remembered, so no WATCH makes up for it.
+    has_more_refused: bool,
 }
 
 impl Watched {
@@ -61,6 +71,7 @@ impl Watched {
             self.term = term;
         }
         self.is_lost = false;
+        self.refused.remove(key);
         if !self.keys.contains_key(key) {
             // A slice would keep the receive buffer alive.
             let key = Bytes::copy_from_slice(key);
@@ -87,11 +98,27 @@ impl Watched {
         )
     }
 
-    /// Forgets the keys if a refused WATCH is the repetition that [`Self::screen`] has asked for.
-    pub(crate) fn on_refused_watch(&mut self) {
+    /// Notes the `keys` of a refused WATCH. Forgets the earlier ones if it is the repetition that
+    /// [`Self::screen`] has asked for.
+    pub(crate) fn on_refused_watch(&mut self, keys: &[Bytes]) {
         if self.is_lost {
             *self = Self::default();
         }
+        for key in keys {
+            if self.keys.contains_key(key) || self.refused.contains(key) {
+                continue;
+            }
+            if self.refused.len() < REFUSED_KEYS_MAX && key.len() <= REFUSED_KEY_LEN_MAX {
+                self.refused.insert(Bytes::copy_from_slice(key));
+            } else {
+                self.has_more_refused = true;
+            }
+        }
+    }
+
+    /// Returns whether the client has asked for a key that is not watched.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.has_more_refused || !self.refused.is_empty()
     }
 
     /// Returns the approximate bytes of memory in use.
@@ -174,7 +201,7 @@ impl Proposer {
         // Copy these first: the store has counted an entry by the time that it leaves the list.
         let in_flight: Vec<_> = lock(&self.in_flight).values().cloned().collect();
         let is_written = watched.is_written(&view.read(), &in_flight);
-        if is_written || replica.status().term != watched.term {
+        if is_written || watched.is_incomplete() || replica.status().term != watched.term {
             let aborted = Proposal { entry: aborted_entry(), ..transaction };
             replica.propose(vec![self.track(&mut next_number, aborted)]);
         } else {

@@ -85,13 +85,14 @@ pub(super) fn outcome_reply(answer: &Bytes) -> Reply {
         }
         Ok(SessionReply::NotKept) => {
             return Reply::error(
-                "NOTKEPT the write was already applied, but its reply was too large to cache",
+                "NOTKEPT the command was already executed, but its reply was too large to cache: \
+                 read the key",
             );
         }
         Ok(SessionReply::Malformed) => Some(Outcome::Unreadable),
         Err(_) => None,
     };
     let unreadable =
-        "NOTKEPT the write was executed, but its reply cannot be decoded: read the key";
+        "NOTKEPT the command was executed, but its reply cannot be decoded: read the key";
     outcome.map_or_else(|| Reply::error(unreadable), Outcome::reply)
 }

@@ -53,8 +53,8 @@ impl Exchange {
             );
             match result {
                 Err(refusal) if !serves_stale => {
-                    if matches!(request, ReadRequest::Watch { .. }) {
-                        self.watched.on_refused_watch();
+                    if let ReadRequest::Watch { keys, .. } = &request {
+                        self.watched.on_refused_watch(keys);
                     }
                     let reply = self.refuse(refusal, Kind::Read, slot, None);
                     self.pipeline.fill(ticket, reply);
@@ -78,6 +78,9 @@ impl Exchange {
     pub(super) fn evaluate(&mut self, request: ReadRequest) -> Reply {
         let keyspace = self.shared.view.read();
         if keyspace.is_loading() {
+            if let ReadRequest::Watch { keys, .. } = &request {
+                self.watched.on_refused_watch(keys);
+            }
             return Reply::error("TRYAGAIN this node is loading a snapshot; nothing was done");
         }
         let reply = match request {

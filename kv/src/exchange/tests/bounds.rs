@@ -100,7 +100,7 @@ fn large_write_replies_beyond_the_budget_are_dropped() {
         .take_while(|output| !output.is_empty())
         .collect();
     assert_eq!(output.matches("$1048576\r\n").count(), 3);
-    assert_eq!(output.matches("-NOTKEPT the write was applied").count(), 97);
+    assert_eq!(output.matches("-NOTKEPT the command was executed").count(), 97);
     assert_eq!(client.used(), 0);
 }
 

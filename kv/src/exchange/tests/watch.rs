@@ -279,9 +279,10 @@ fn a_client_finds_the_leader_after_one_error_for_each_watch() {
     client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
     assert!(client.send("WATCH a\r\n").starts_with("-ERR "));
     assert!(client.send("WATCH a\r\n").starts_with("-MOVED "));
-    // The repetition has ended the watch.
+    // The repetition has ended the watch of the earlier term.
     client.replica.next_term();
     client.replica.lead();
+    assert_eq!(client.send("WATCH a\r\n"), "+OK\r\n");
     assert_eq!(client.send(SET_B), DONE);
 }
 
@@ -293,4 +294,39 @@ fn readonly_outlasts_leadership_but_lets_no_watched_transaction_through() {
     assert_eq!(client.send("GET a\r\n"), "$1\r\n1\r\n");
     assert_eq!(client.send(SET_B), NOT_DONE);
     assert!(client.send("SET a 2\r\n").starts_with("-MOVED "));
+}
+
+#[test]
+fn a_transaction_that_follows_a_refused_watch_does_not_run() {
+    for (refusal, _) in refusals() {
+        for (next, expected) in [
+            ("", "+OK\r\n+QUEUED\r\n-EXECABORT "),
+            ("WATCH c\r\n", NOT_DONE),
+            ("WATCH a\r\n", NOT_DONE),
+            ("WATCH c a\r\n", DONE),
+            ("UNWATCH\r\n", DONE),
+        ] {
+            let (mut client, _) = two_clients();
+            client.replica.refuse(refusal);
+            assert!(client.send("WATCH a c\r\n").starts_with('-'));
+            client.replica.lead();
+            client.send(next);
+            let output = client.send(SET_B);
+            assert!(output.starts_with(expected), "{refusal:?}, {next}: {output}");
+            assert_eq!(client.send(SET_B), DONE, "EXEC has ended the refused watch");
+        }
+    }
+}
+
+#[test]
+fn refused_watches_take_bounded_memory() {
+    let (mut client, _) = two_clients();
+    client.replica.refuse(Refusal::Busy);
+    for number in 0..20 {
+        client.send(&format!("WATCH {number}{}\r\n", "k".repeat(60_000)));
+    }
+    client.replica.lead();
+    client.send("WATCH a\r\n");
+    assert_eq!(client.used(), 0);
+    assert_eq!(client.send(SET_B), NOT_DONE);
 }
