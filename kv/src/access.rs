@@ -39,6 +39,9 @@ pub const ADMIN_USER: &str = "admin";
 const SAFEGUARDS: [(u32, &str); 3] =
     [(1, "password-file"), (2, "admin-password-file"), (4, "client-tls-authority")];
 
+/// All bits of [`Access::safeguards`].
+pub const ALL_SAFEGUARDS: u32 = SAFEGUARDS[0].0 | SAFEGUARDS[1].0 | SAFEGUARDS[2].0;
+
 /// Returns the names of the settings that provide `safeguards`.
 #[must_use]
 pub fn safeguard_settings(safeguards: Safeguards) -> Vec<&'static str> {

@@ -231,7 +231,7 @@ impl Demo<'_> {
             let report = report.map_err(io::Error::other)?;
             writeln!(self.out, "         | node {id}: {report}")?;
             if report.outcome().code() > inspect::Outcome::Heals.code() {
-                return Err(io::Error::other(format!("the log of node {id} is damaged")));
+                return Err(io::Error::other(format!("the log of node {id} did not verify")));
             }
         }
         Ok(())

@@ -57,6 +57,11 @@ fn examine(dir: &Path, keys: &[MasterKey]) -> Result<LiveEntries, Failure> {
     }
     let entries = LiveEntries::with_keys(&fs, None, keys).map_err(settings::encryption::explain)?;
     let report = entries.report();
+    if let Some(trouble) = report.troubles.first() {
+        return Err(
+            format!("cannot read the log: {trouble}; remove the cause and try again").into()
+        );
+    }
     if report.summary.log_id.is_some() && report.key_id.is_none() && !keys.is_empty() {
         return Err("a key was given, but the log is not encrypted; omit the key".into());
     }
@@ -76,6 +81,9 @@ fn check_snapshot(dir: &Path, entries: &LiveEntries, keys: &[MasterKey]) -> Resu
         )
         .into()),
         Err(Error::Log(error)) => Err(settings::encryption::explain(error)),
+        Err(error @ Error::SnapshotAhead { .. }) => {
+            Err(format!("cannot rescue the node: {error}").into())
+        }
         Err(error) => Err(format!(
             "cannot rescue the node: {error}; rescue another node, or restore a backup"
         )

@@ -15,7 +15,7 @@ use hardlog::{
         location, printable, shell_quote,
     },
 };
-use hardlog_kv::access::safeguard_settings;
+use hardlog_kv::access::{ALL_SAFEGUARDS, safeguard_settings};
 use hardlog_raft::{
     rescue::{Restore, RestoreError},
     types::Safeguards,
@@ -43,7 +43,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let output = Output::start(args.id, tracing::Level::INFO)?;
     let restored = restore(args, &key_files);
     output.flush();
-    let (restore, compression) =
+    let Restored { restore, compression, safeguards_note } =
         restored.map_err(|why| format!("cannot restore {}: {why}", printable(&args.from)))?;
     let source = match restore.source_mode() {
         Mode::Encrypted => "The backup is encrypted, and the key has authenticated its data.",
@@ -58,7 +58,8 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     if let Some(file) = &key_files.current {
         flags = format!(" --encryption-key-file {}", shell_quote(file));
     }
-    let checks = safeguard_settings(Safeguards { encryption: false, ..restore.safeguards() });
+    let application = restore.safeguards.unwrap_or(0);
+    let checks = safeguard_settings(Safeguards { encryption: false, application });
     let login =
         if checks.is_empty() { "" } else { "\nGive that client an operator's credentials." };
     for setting in checks {
@@ -73,7 +74,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     print_line(format!(
         "Restored cluster {original:x} as of index {index} into {dir}: node {id} of the new \
          cluster {cluster:x}.\n\
-         {source}\n\
+         {source}\n{safeguards_note}\
          Start the node; ADDRESS is its IP:PORT@RAFTPORT:\n  \
          {program} serve --id {id} --dir {dir} --cluster {cluster:x} --peers {id}=ADDRESS{flags}\n\
          Then add each further node, with an empty directory; NEW is its IP:PORT@RAFTPORT:\n  \
@@ -84,8 +85,35 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Creates the new log. Also returns whether its entries are compressed.
-fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), Failure> {
+struct Restored {
+    restore: Restore,
+    /// Whether the entries of the new log are compressed.
+    compression: bool,
+    /// A line about unknown safeguards, or nothing.
+    safeguards_note: &'static str,
+}
+
+/// Decides what the new node needs if the backup records no safeguards, and returns a line about it.
+fn assume_safeguards(restore: &mut Restore) -> &'static str {
+    match (restore.safeguards, restore.has_owner()) {
+        (Some(_), _) => "",
+        // The log has lost the record together with its owner, as in a snapshot import.
+        (None, false) => {
+            restore.safeguards = Some(ALL_SAFEGUARDS);
+            "The original's safeguards are unknown, so the node needs all of them. Omit those that \
+             it should not have, and name them at its first start, as in --drop-safeguards \
+             client-tls-authority.\n"
+        }
+        (None, true) => {
+            "The original's safeguards are unknown, because release 0.2.0 did not record them. Add \
+             its --password-file, --admin-password-file and --client-tls-authority to the commands \
+             below: without them, the node serves the data to anyone.\n"
+        }
+    }
+}
+
+/// Creates the new log.
+fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<Restored, Failure> {
     let dir = printable(&args.dir);
     check_empty(&args.dir)?;
     // The key that reads an encrypted backup also encrypts the new log, so a restore never stores
@@ -114,13 +142,14 @@ fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), 
         }
         warn(why);
     }
+    let safeguards_note = assume_safeguards(&mut restore);
     restore.id = args.id;
     restore.cluster = args.cluster.unwrap_or(restore.cluster);
     let compression = args.compression.unwrap_or(restore.source_mode() == Mode::Compressed);
     let options = Options::new().segment_size(settings::SEGMENT_BYTES);
     let missing = missing_ancestors(&args.dir);
     match restore.write_to(&args.dir, options.compression(compression).keys(keys)) {
-        Ok(()) => Ok((restore, compression)),
+        Ok(()) => Ok(Restored { restore, compression, safeguards_note }),
         Err(error @ RestoreError::Identity) => Err(error.into()),
         // Another process is using the directory, so the files are not ours.
         Err(
@@ -205,10 +234,16 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
     let backup = location::backup_dir(from);
     let log = backup.join(location::FILES);
     let path = backup.join(location::MANIFEST);
-    if !log.exists() && !path.exists() {
+    let exists = |path: &Path| match path.try_exists() {
+        Err(error) if !shows_loss(&error) => Err(unreadable(path, &error)),
+        found => Ok(found.unwrap_or(false)),
+    };
+    if !exists(&log)? && !exists(&path)? {
         return Ok(Source { log: backup, is_damaged: false });
     }
-    let manifest = read_manifest(&path)
+    let bytes =
+        settings::file::bytes(&path, MANIFEST_MAX).map_err(|why| unreadable(&path, &why))?;
+    let manifest = parse_manifest(&bytes)
         .map_err(|why| format!("{}: {why}; use another backup", printable(&path)))?;
     for listed in &manifest.files {
         let dir = Dir::ALL.into_iter().find(|dir| listed.dir == dir.name());
@@ -219,11 +254,26 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
         let why = match matches_manifest(&file, listed) {
             Ok(true) => continue,
             Ok(false) => "its length or checksum differs from the manifest".to_owned(),
-            Err(error) => error.to_string(),
+            Err(error) => return Err(unreadable(&file, &error)),
         };
         return Err(format!("{}: {why}; use another backup", printable(&file)).into());
     }
     Ok(Source { log, is_damaged: manifest.verdict == "damaged" })
+}
+
+/// Whether a file is missing or its disk cannot read it. A shortage or a denied permission says
+/// nothing about the backup.
+fn shows_loss(error: &io::Error) -> bool {
+    use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
+    const EIO: i32 = 5;
+    matches!(error.kind(), NotFound | IsADirectory | NotADirectory)
+        || error.raw_os_error() == Some(EIO)
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> Failure {
+    let next =
+        if shows_loss(error) { "use another backup" } else { "remove the cause and try again" };
+    format!("{}: {error}; {next}", printable(path)).into()
 }
 
 /// The fields of `wal-tool.manifest/1` that a restore needs.
@@ -243,8 +293,8 @@ struct ListedFile {
     crc: String,
 }
 
-fn read_manifest(path: &Path) -> Result<Manifest, String> {
-    match serde_json::from_str::<Manifest>(&settings::file::text(path, MANIFEST_MAX)?) {
+fn parse_manifest(bytes: &[u8]) -> Result<Manifest, String> {
+    match serde_json::from_str::<Manifest>(&settings::file::decode(bytes, MANIFEST_MAX)?) {
         Ok(manifest) if manifest.schema == "wal-tool.manifest/1" => Ok(manifest),
         Ok(_) => Err(NOT_A_MANIFEST.to_owned()),
         Err(error) => Err(format!("{NOT_A_MANIFEST}: {error}")),

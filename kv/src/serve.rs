@@ -223,7 +223,8 @@ fn with_next_step(error: hardlog_raft::Error, settings: &NodeSettings) -> Failur
             format!(
                 "cannot start on the log in {}: the node would expose the data, because it lacks \
                  settings that protected it ({names}). Set them again or, to run without them, \
-                 start once with --drop-safeguards {all}",
+                 start once with --drop-safeguards {all} (for the `cluster` command, with \
+                 HARDLOG_KV_DROP_SAFEGUARDS={all})",
                 printable(&settings.dir)
             )
             .into()

@@ -18,14 +18,17 @@ use hardlog::{
 use self::configurations::{Found, first_membership};
 pub(crate) use self::{
     configurations::{
-        founders, members, past_members, put_configurations, put_past_members, salvaged_members,
-        stored_configurations,
+        correct_first_membership, founders, members, past_members, put_configurations,
+        put_past_members, salvaged_members, stored_configurations,
     },
     seen_peers::{
         SeenPeers, decode_seen_peers, forget_peers_before_joining, put_seen_peers, seen_peers,
     },
     skip::TERMS_AHEAD,
-    snapshot::{adopt_snapshot, configuration_of, restore, usable_snapshot},
+    snapshot::{
+        LogEnd, adopt_snapshot, configuration_of, is_intact, readable_snapshots, restore,
+        usable_snapshot,
+    },
 };
 use crate::{
     config::Config,
@@ -80,6 +83,10 @@ impl Boot {
             return Err(Error::VoteInDoubt);
         }
         let first = Configuration { index: 0, membership: first_membership(log, first)? };
+        let known = members(|slot| log.meta(slot))?;
+        if Restriction::of(log).is_some() && !known.is_empty() && !known.is_sole_voter(id) {
+            snapshot::adopt_snapshot_ahead(log)?;
+        }
         let mut configuration = first.clone();
         let mut applied = 0;
         let resume = Resume::of(machine);
@@ -106,7 +113,7 @@ impl Boot {
             identity_entry: found.identity_entry,
             initial_membership: first.membership,
         };
-        boot.check_state_machine(log, id)?;
+        boot.check_log_end(log, id)?;
         if found.is_stale() || is_repaired(log) {
             boot.rewrite_slots(log)?;
         }
@@ -118,8 +125,9 @@ impl Boot {
         Ok(boot)
     }
 
-    /// Fails if the state machine includes entries after the log, and no leader will supply them.
-    fn check_state_machine(&self, log: &Log, id: NodeId) -> Result<(), Error> {
+    /// Fails if a snapshot or the state machine includes entries after the log, and no leader will
+    /// supply them.
+    fn check_log_end(&self, log: &Log, id: NodeId) -> Result<(), Error> {
         // A log in term 0 has never passed an entry to a state machine.
         let is_new = log.hard_state().term == 0;
         // With a lost tail, the log may not show all voters.
@@ -135,6 +143,9 @@ impl Boot {
             && self.resume.last_applied().is_some_and(|applied| applied.term > term);
         if is_new || is_foreign || is_alone && !has_lost_tail {
             self.resume.check_ends_by(last)?;
+        }
+        if is_alone && !has_lost_tail {
+            LogEnd::of(log).check_sole_voter(&log.snapshots())?;
         }
         Ok(())
     }

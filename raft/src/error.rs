@@ -97,6 +97,21 @@ pub enum Error {
         /// The log's directory.
         dir: PathBuf,
     },
+    /// The log of a sole voter ends before one of its snapshots, so it has lost committed entries.
+    #[error(
+        "the log ends at entry {last}, but has a snapshot of entry {snapshot}: committed entries \
+         are lost, and it names no other voter that could restore them. To keep that snapshot's \
+         data, run `wal-tool snapshot export DIR {snapshot} -o FILE` and `wal-tool snapshot import \
+         NEW FILE`, and restore NEW as a new cluster, as you would a backup. To continue without \
+         it, move its file out of DIR/snapshots. If another voter has since been added, join \
+         under a new id with an empty directory"
+    )]
+    SnapshotAhead {
+        /// The last index of the snapshot.
+        snapshot: Index,
+        /// The last index of the log.
+        last: Index,
+    },
     /// The log could not be repaired from peers.
     #[error("cannot repair the log from peers: {0}")]
     NotMended(String),
@@ -193,7 +208,7 @@ pub enum Error {
         application: u32,
     },
     /// [`NodeConfig::first_start`](crate::NodeConfig::first_start) is set, but the directory holds a
-    /// log that has a term, an entry or damage.
+    /// log that has a term, an entry, a snapshot or damage.
     #[error(
         "cannot create the node's log: the directory holds a log that was already used. Set \
          `first_start` or `create_if_missing` only for the very first start, because with it a node \

@@ -65,11 +65,14 @@ impl Rescue {
     /// Plans a rescue of `log`, without changing it.
     ///
     /// # Errors
-    /// `Nameless` if no node was ever started on this log, or `Configuration` if its membership
-    /// cannot be decoded.
+    /// `Nameless` if no node was ever started on this log, `Configuration` if its membership cannot
+    /// be decoded, or `SnapshotAhead` if a sole voter's rescue would discard a newer snapshot.
     pub fn plan(log: &Log) -> Result<Self, Error> {
         let (id, cluster) = identity::owner(log).ok_or(Error::Nameless)?;
         let known = boot::members(|slot| log.meta(slot))?;
+        if known.is_sole_voter(id) {
+            boot::LogEnd::of(log).check_sole_voter(&log.snapshots())?;
+        }
         let own = known.members().get(&id).cloned().unwrap_or_default();
         let others = known.members().keys().copied().filter(|other| *other != id).collect();
         let membership = Membership::of([(id, own)]);

@@ -11,10 +11,11 @@
 //!
 //! A node with entries and a record is not compared with its peers, because a rolling restart
 //! introduces a safeguard on one node after another. The record omits encryption, because an
-//! encrypted log does not open without its key.
+//! encrypted log does not open without its key. In a log without entries, the dropped safeguards
+//! follow it in the same slot.
 
 use bytes::Bytes;
-use hardlog::{Batch, Class, internal::slots::SAFEGUARDS_SLOT};
+use hardlog::{Batch, Class, Log, internal::slots::SAFEGUARDS_SLOT};
 use serde::{Deserialize, Serialize};
 
 /// Ways in which a node protects its data.
@@ -50,6 +51,17 @@ impl Safeguards {
         Some(Self { encryption: false, application })
     }
 
+    /// The safeguards that earlier starts have dropped, if the log still has no entries.
+    pub(crate) fn dropped_earlier(log: &Log) -> Self {
+        let value = log.meta(SAFEGUARDS_SLOT).filter(|_| log.next_log_index() == 1);
+        match value.as_deref() {
+            Some(&[_, _, _, _, a, b, c, d, encryption, ..]) => {
+                Self { encryption: encryption != 0, application: u32::from_le_bytes([a, b, c, d]) }
+            }
+            _ => Self::default(),
+        }
+    }
+
     pub(crate) fn store(self, batch: &mut Batch) {
         // A promise slot, so that a log which loses its tail keeps the record.
         batch.save_meta(SAFEGUARDS_SLOT, Class::Promise, self.application.to_le_bytes().to_vec());
@@ -68,5 +80,24 @@ impl Protection {
     pub(crate) fn check(self, required: Safeguards) -> Result<(), Safeguards> {
         let lacking = required.without(self.own.with(self.dropped));
         if lacking == Safeguards::default() { Ok(()) } else { Err(lacking) }
+    }
+
+    /// Records the dropped safeguards in a log without entries, whose node is compared with its peers
+    /// again at its next start. A repeated first start replaces what was recorded.
+    pub(crate) fn keep_dropped(self, log: &mut Log, is_first_start: bool) -> hardlog::Result<()> {
+        let (earlier, none) = (Safeguards::dropped_earlier(log), Safeguards::default());
+        let kept = if is_first_start { none } else { earlier };
+        let dropped = self.dropped.with(kept).without(self.own);
+        if log.next_log_index() > 1 || dropped.with(earlier) == none {
+            return Ok(());
+        }
+        let bits = [self.own.application, dropped.application].map(u32::to_le_bytes);
+        let value = [bits.as_flattened(), &[u8::from(dropped.encryption)]].concat();
+        // DURABILITY: sync, because the operator may stop the node and remove the setting at once.
+        match log.save_meta(SAFEGUARDS_SLOT, Class::Promise, &value).and_then(|_| log.sync()) {
+            // A node must be able to start on a full disk. The next start then needs the setting.
+            Err(error) if error.is_shortage() => Ok(()),
+            result => result,
+        }
     }
 }

@@ -20,12 +20,22 @@ pub(super) fn read(path: &Path) -> Result<Settings, String> {
 
 /// Reads a text file of up to `len_max` bytes. An error never includes the file's contents.
 pub(crate) fn text(path: &Path, len_max: u64) -> Result<String, String> {
+    decode(&bytes(path, len_max).map_err(|error| error.to_string())?, len_max)
+}
+
+/// Reads a file, and stops once it has proved longer than `len_max`.
+pub(crate) fn bytes(path: &Path, len_max: u64) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(len_max + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| error.to_string())? as u64 > len_max {
+    File::open(path)?.take(len_max + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Converts the result of [`bytes`] to text.
+pub(crate) fn decode(bytes: &[u8], len_max: u64) -> Result<String, String> {
+    if bytes.len() as u64 > len_max {
         return Err(format!("the file is longer than {len_max} bytes"));
     }
-    let (text, _, is_invalid) = encoding_rs::UTF_8.decode(&bytes);
+    let (text, _, is_invalid) = encoding_rs::UTF_8.decode(bytes);
     // The decoder replaces what is invalid, and passes the zeros of UTF-16 without a mark.
     let Some(at) = text.find(|c| c == '\0' || is_invalid && c == '\u{fffd}') else {
         return Ok(text.into_owned());

@@ -9,7 +9,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use hardlog::MasterKey;
+use hardlog::{
+    Class, Log, MasterKey, Options,
+    internal::slots::{NODE_SLOT, SAFEGUARDS_SLOT},
+};
 use hardlog_effort::{
     KillOnDrop,
     files::{contains, tree},
@@ -264,6 +267,40 @@ fn a_node_runs_without_the_clusters_password_only_if_it_is_told_to_drop_it() {
     for flags in [drop, drop, ""] {
         runs(&mut nodes, flags);
     }
+}
+
+#[test]
+fn a_restore_does_not_take_unknown_safeguards_for_none() {
+    let mut nodes = Nodes::new(1);
+    fs::write(nodes.path("admin"), "two").unwrap();
+    nodes.start(1, &[1], "--create --admin-password-file admin");
+    nodes.await_ready(1);
+    nodes.stop(1);
+    let erase = |nodes: &Nodes, slot| {
+        let (mut log, _) = Log::open(nodes.path("1"), Options::new()).unwrap();
+        let class = if slot == SAFEGUARDS_SLOT { Class::Promise } else { Class::Ordered };
+        log.save_meta(slot, class, &[]).unwrap();
+        log.close().unwrap();
+    };
+    erase(&nodes, SAFEGUARDS_SLOT);
+    let report = nodes.run("restore --from 1 --dir earlier").unwrap();
+    assert!(report.contains("safeguards are unknown, because release 0.2.0"), "{report}");
+
+    // Like an imported snapshot, this log has no owner either.
+    nodes.start(1, &[1], "--admin-password-file admin");
+    nodes.await_ready(1);
+    let mut client = Connection::open(nodes.member(1).client()).unwrap();
+    client.call(&["AUTH", "admin", "two"]).unwrap();
+    client.call(&["RAFT", "SNAPSHOT"]).unwrap();
+    until("the snapshot", || fs::read_dir(nodes.path("1/snapshots")).ok()?.next()?.ok());
+    nodes.stop(1);
+    [SAFEGUARDS_SLOT, NODE_SLOT].into_iter().for_each(|slot| erase(&nodes, slot));
+    let report = nodes.run("restore --from 1 --dir imported --cluster 2b").unwrap();
+    assert!(report.contains("safeguards are unknown, so the node needs all"), "{report}");
+    let serve = nodes.serve(1, &[1], "--cluster 2b").replace("--dir 1", "--dir imported");
+    let refused = nodes.run(&serve).unwrap_err();
+    let all = "password-file,admin-password-file,client-tls-authority";
+    assert!(refused.contains(&format!("HARDLOG_KV_DROP_SAFEGUARDS={all}")), "{refused}");
 }
 
 #[test]

@@ -12,11 +12,11 @@
 use bytes::Bytes;
 use hardlog::{
     Batch, Class, Index, Log,
-    internal::slots::{CONFIGURATION_SLOTS, FIRST_MEMBERS_SLOT, PAST_MEMBERS_SLOT},
+    internal::slots::{CONFIGURATION_SLOTS, FIRST_MEMBERS_SLOT, ORIGIN_SLOT, PAST_MEMBERS_SLOT},
     repair::DamagedLog,
 };
 
-use super::{READ_BYTES, configuration_of};
+use super::{READ_BYTES, configuration_of, forget_peers_before_joining, readable_snapshots};
 use crate::{
     config::ConfigError,
     core::IdentityEntry,
@@ -64,7 +64,9 @@ impl Found {
                         }
                     }
                     Ok(entry) => identity_entry = IdentityEntry::of(&entry).or(identity_entry),
-                    Err(error) if is_repaired(log) => return Err(Error::Log(error)),
+                    Err(error) if is_repaired(log) || error.is_shortage() => {
+                        return Err(Error::Log(error));
+                    }
                     Err(_) => {
                         logged.extend(stored.iter().find(|c| c.index == index).cloned());
                         break;
@@ -131,9 +133,10 @@ pub(crate) fn members(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Membership,
 pub(crate) fn salvaged_members(damaged: &DamagedLog) -> Result<Membership, Error> {
     let slot = |slot| damaged.meta(slot);
     if stored_configurations(slot)?.is_empty() {
-        for snapshot in damaged.snapshots().list().map_err(Error::Log)?.iter().rev() {
-            // A corrupt snapshot names no members, and neither may one of an earlier release.
-            if let Ok(found) = configuration_of(&snapshot.meta, snapshot.id.index)
+        let snapshots = readable_snapshots(&damaged.snapshots(), |_| true).map_err(Error::Log)?;
+        for (id, meta) in snapshots.iter().rev() {
+            // A snapshot of an earlier release may name no members.
+            if let Ok(found) = configuration_of(meta, id.index)
                 && !found.membership.is_empty()
             {
                 return Ok(found.membership);
@@ -154,13 +157,7 @@ pub(super) fn first_membership(log: &mut Log, first: &Membership) -> Result<Memb
     if let Some(stored) = founders(|slot| log.meta(slot))? {
         return Ok(stored);
     }
-    if !first.is_valid() {
-        return Err(Error::Config(ConfigError(
-            "a new cluster needs at most 32 peers, with ids above 0 and at most 48 bytes of `about`",
-        )));
-    }
-    let mut batch = Batch::new();
-    batch.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, first.encode());
+    let mut batch = first_membership_batch(first)?;
     if past_members(|slot| log.meta(slot))?.is_none() {
         put_past_members(&mut batch, &[]);
     }
@@ -168,6 +165,33 @@ pub(super) fn first_membership(log: &mut Log, first: &Membership) -> Result<Memb
     // survive without this one.
     log.write(&batch).map_err(Error::Log)?;
     Ok(first.clone())
+}
+
+/// Replaces the initial membership that an earlier attempt at the first start has stored. The log
+/// has no term, so the node has promised nothing under it.
+pub(crate) fn correct_first_membership(log: &mut Log, first: &Membership) -> Result<(), Error> {
+    let stored = founders(|slot| log.meta(slot))?;
+    let Some(stored) = stored.filter(|stored| stored != first) else { return Ok(()) };
+    let mut batch = first_membership_batch(first)?;
+    forget_peers_before_joining(log)?;
+    put_configurations(&mut batch, &[]);
+    put_past_members(&mut batch, &[]);
+    if !stored.members().keys().eq(first.members().keys()) {
+        batch.save_meta(ORIGIN_SLOT, Class::Promise, Vec::new());
+    }
+    // DURABILITY: sync, because the next start may omit the setting that allows this correction.
+    log.write(&batch).and_then(|_| log.sync()).map_err(Error::Log)
+}
+
+fn first_membership_batch(first: &Membership) -> Result<Batch, Error> {
+    if !first.is_valid() {
+        return Err(Error::Config(ConfigError(
+            "a new cluster needs at most 32 peers, with ids above 0 and at most 48 bytes of `about`",
+        )));
+    }
+    let mut batch = Batch::new();
+    batch.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, first.encode());
+    Ok(batch)
 }
 
 /// The members of the committed configurations so far, or `None` in a log of an earlier release.

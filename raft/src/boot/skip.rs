@@ -6,9 +6,9 @@
 //! Only a snapshot can precede a gap in the indexes, and a snapshot needs the state machine. The
 //! gap is therefore made at the first start after the rescue. An interrupted start repeats it.
 
-use hardlog::{EntryId, Index, Log};
+use hardlog::{EntryId, Index, Log, LogId};
 
-use super::{Boot, READ_BYTES, adopt_snapshot};
+use super::{Boot, LogEnd, READ_BYTES, adopt_snapshot};
 use crate::{
     error::Error,
     message::NodeId,
@@ -44,7 +44,7 @@ pub(super) fn skip_lost_indexes<S: StateMachine>(
     // DURABILITY: a state on disk is flushed before every snapshot. It records the rescue's entry and
     // not the snapshot's, which would put it ahead of the log if this start were interrupted.
     machine.flush(last).map_err(Error::Snapshot)?;
-    let snapshot = EntryId::new(last.index.saturating_add(gap(log, last)), last.term);
+    let snapshot = after_gap(log.log_id(), last);
     let mut writer = log.snapshots().begin(snapshot, &alone.encode()).map_err(Error::Log)?;
     machine.snapshot().write_to(&mut writer).map_err(Error::Snapshot)?;
     // DURABILITY: the file is synced and renamed before the log records its mark.
@@ -55,11 +55,18 @@ pub(super) fn skip_lost_indexes<S: StateMachine>(
     Ok(())
 }
 
-/// The size of the gap after the `rescue` entry. It differs between the rescues and restores of one
+/// The snapshot after the `rescue` entry. The gap differs between the rescues and restores of one
 /// cluster, which would otherwise continue at overlapping indexes, but not between repeated starts.
-fn gap(log: &Log, rescue: EntryId) -> Index {
-    let seed = [&log.log_id().0[..], &rescue.index.to_le_bytes(), &rescue.term.to_le_bytes()];
-    INDEXES_AHEAD + GAP_STEP * Index::from(crc32fast::hash(&seed.concat()))
+fn after_gap(log_id: LogId, rescue: EntryId) -> EntryId {
+    let seed = [&log_id.0[..], &rescue.index.to_le_bytes(), &rescue.term.to_le_bytes()];
+    let gap = INDEXES_AHEAD + GAP_STEP * Index::from(crc32fast::hash(&seed.concat()));
+    EntryId::new(rescue.index.saturating_add(gap), rescue.term)
+}
+
+/// Whether a rescue explains the snapshot `id` after the `end` of a log: an interrupted start wrote
+/// it, or it precedes the rescue. No later entry then has its term, even if the log had lost that.
+pub(super) fn is_of_rescue(id: EntryId, end: &LogEnd) -> bool {
+    id == after_gap(end.log_id, end.last) || end.last.term.saturating_sub(id.term) > TERMS_AHEAD / 2
 }
 
 /// The last entry, if a rescue wrote it. No election advances the term that far.

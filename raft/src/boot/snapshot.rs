@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use hardlog::{
-    Batch, EntryId, HardState, Index, Log, SnapshotMark, SnapshotStore,
+    Batch, EntryId, HardState, Index, Log, LogId, SnapshotMark, SnapshotStore,
     internal::{Base, LogStart},
 };
 
+use super::skip;
 use crate::{
     error::Error, membership::Configuration, restriction::Restriction, resume::Resume,
     state_machine::StateMachine,
@@ -26,6 +27,82 @@ pub(crate) fn usable_snapshot(
         return Err(Error::NoSnapshot { first });
     }
     base.map(Base::id).ok_or(Error::NoSnapshot { first })
+}
+
+/// Whether the file of snapshot `id` verifies. An error that shows no loss is passed on.
+pub(crate) fn is_intact(store: &SnapshotStore, id: EntryId) -> hardlog::Result<bool> {
+    let after = LogStart { first: id.index.saturating_add(1), marked: Some(id), id_at: |_| None };
+    match store.choose_base(&after) {
+        Err(hardlog::Error::Corrupt(_)) => Ok(false),
+        base => Ok(base? == Some(Base::Snapshot(id))),
+    }
+}
+
+/// The snapshots whose headers are intact, oldest first, with their metadata. An error that shows
+/// no loss is passed on.
+pub(crate) fn readable_snapshots(
+    store: &SnapshotStore,
+    is_wanted: impl Fn(EntryId) -> bool,
+) -> hardlog::Result<Vec<(EntryId, Bytes)>> {
+    let mut readable = Vec::new();
+    for file in store.list()?.into_iter().filter(|file| is_wanted(file.id)) {
+        if file.damage.is_none() {
+            readable.push((file.id, file.meta));
+        } else if is_intact(store, file.id)? {
+            readable.push((file.id, store.open(file.id)?.offer().meta));
+        }
+    }
+    Ok(readable)
+}
+
+/// The end of a log, which may be open or not.
+pub(crate) struct LogEnd {
+    pub(crate) log_id: LogId,
+    pub(crate) last: EntryId,
+    pub(crate) mark: Option<SnapshotMark>,
+}
+
+impl LogEnd {
+    pub(crate) fn of(log: &Log) -> Self {
+        let last = log.last_id().unwrap_or_default();
+        Self { log_id: log.log_id(), last, mark: log.snapshot_mark() }
+    }
+
+    /// The newest snapshot after this end. It proves that committed entries are not in the log.
+    fn snapshot_ahead(&self, store: &SnapshotStore) -> Result<Option<EntryId>, Error> {
+        let end = self.last.index.max(self.mark.map_or(0, |mark| mark.id.index));
+        let is_ahead = |id: EntryId| id.index > end && !skip::is_of_rescue(id, self);
+        Ok(readable_snapshots(store, is_ahead).map_err(Error::Log)?.pop().map(|(id, _)| id))
+    }
+
+    /// Fails if a snapshot shows that the log of a sole voter has lost committed entries. Such a node
+    /// commits only what is durable in its own log, and no leader sends it a snapshot.
+    ///
+    /// INVARIANT: a start, a rescue and a restore all pass here, so the log never grows past that
+    /// file, which would then pass for a snapshot of the new entries.
+    pub(crate) fn check_sole_voter(&self, store: &SnapshotStore) -> Result<(), Error> {
+        match self.snapshot_ahead(store)? {
+            Some(id) => Err(Error::SnapshotAhead { snapshot: id.index, last: self.last.index }),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Continues from a snapshot after the end of a log that has other voters and may have lost entries.
+/// The file may be the last copy of them, so [`remove_unmarked`] keeps it, and it would outlive its
+/// history if the other voters had lost them too.
+pub(super) fn adopt_snapshot_ahead(log: &mut Log) -> Result<(), Error> {
+    let store = log.snapshots();
+    let Some(id) = LogEnd::of(log).snapshot_ahead(&store)? else { return Ok(()) };
+    if !is_intact(&store, id).map_err(Error::Log)? {
+        return Ok(());
+    }
+    let mark = store.open(id).map_err(Error::Log)?.mark();
+    match adopt_snapshot(log, id, Some(mark)) {
+        // A node must be able to start on a full disk. It then catches up from its leader.
+        Err(Error::Log(hardlog::Error::Full { .. })) => Ok(()),
+        result => result,
+    }
 }
 
 /// Whether the log holds, or has just trimmed, `id`, the last entry of a snapshot or a state machine.

@@ -51,6 +51,7 @@ struct Addition {
 impl SafeguardCheck {
     pub(super) fn new(mut protection: Protection, log: &Log) -> Self {
         let has_entries = log.next_log_index() > 1;
+        protection.dropped = protection.dropped.with(Safeguards::dropped_earlier(log));
         // A log cannot be encrypted in place, so a cluster has plain members while it changes.
         protection.dropped.encryption |= has_entries;
         Self {

@@ -102,9 +102,7 @@ impl Startup {
         on_open: impl FnOnce(&RecoveryReport),
     ) -> Result<(OpenedLog, RecoveryReport), Error> {
         // If a used log accepted the setting, it could stay on until the day that the log is missing.
-        if self.is_first_start
-            && !matches!(&examined, Examined::Open(log, _) if identity::is_fresh(log))
-        {
+        if self.is_first_start && is_used(&examined)? {
             return Err(Error::UsedLog);
         }
         match examined {
@@ -165,6 +163,10 @@ impl Startup {
         dir: &Path,
     ) -> Result<Boot, Error> {
         identity::check(|slot| log.meta(slot), self.id, self.cluster)?;
+        if self.is_first_start {
+            boot::correct_first_membership(log, first)?;
+        }
+        self.protection.keep_dropped(log, self.is_first_start).map_err(Error::Log)?;
         let boot = Boot::load(machine, log, self.id, first)?;
         boot::forget_peers_before_joining(log)?;
         boot.check_faulty_entries(log, self.id, dir)?;
@@ -191,6 +193,12 @@ impl Startup {
             owner => owner.map(|_| None),
         }
     }
+}
+
+fn is_used(examined: &Examined) -> Result<bool, Error> {
+    let Examined::Open(log, _) = examined else { return Ok(true) };
+    // A log that has lost all of its writes looks new, except for its snapshots.
+    Ok(!identity::is_fresh(log) || !log.snapshots().list().map_err(Error::Log)?.is_empty())
 }
 
 /// The members of a log that is not open. The subsequent open reports any problem with

@@ -23,6 +23,7 @@ mod restore;
 mod retries;
 mod safeguards;
 mod single;
+mod snapshot_ahead;
 mod snapshots;
 mod stalls;
 mod start_commit;

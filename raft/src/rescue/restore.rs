@@ -17,12 +17,11 @@ use hardlog::{
     Batch, Class, DataLoss, Entry, EntryId, HardState, Index, Log, MasterKey, Mode, Options,
     SnapshotStore,
     fs::{DiskFs, Fs},
-    inspect::{LiveEntries, LiveItem, Outcome, VerifyReport},
+    inspect::{LiveEntries, LiveItem, Outcome, ReadFailure, VerifyReport},
     internal::{
         Base, LogStart,
         slots::{DISOWNED_SLOT, FIRST_MEMBERS_SLOT},
     },
-    snapshot::SnapshotInfo,
 };
 
 use super::{Rescue, stored};
@@ -55,6 +54,11 @@ pub struct Restore {
     pub cluster: u64,
     /// Whether an encrypted backup may be written to a log that is not encrypted. False by default.
     pub drops_encryption: bool,
+    /// The [bits of the application](crate::NodeBuilder::safeguards) that the new node must have or
+    /// drop: those that the backup records. If it has no record, as after a snapshot import or in
+    /// release 0.2.0, they are unknown and this is `None`. The node then starts with any settings,
+    /// so set the bits that the original may have had.
+    pub safeguards: Option<u32>,
     source_cluster: u64,
     index: Index,
     /// The snapshot to start from, or index 0 to replay the log from its beginning.
@@ -115,6 +119,9 @@ pub enum RestoreError {
          data. Put a key into the options, or set `Restore::drops_encryption`"
     )]
     DropsEncryption,
+    /// A file of the backup could not be read, for a reason that shows no damage.
+    #[error("cannot read the backup: {0}; remove the cause and try again")]
+    Unreadable(ReadFailure),
 }
 
 impl Restore {
@@ -149,6 +156,9 @@ impl Restore {
     ) -> Result<Self, RestoreError> {
         let entries = LiveEntries::with_keys(&*source, None, keys)?;
         let (report, summary) = (entries.report(), &entries.report().summary);
+        if let Some(trouble) = report.troubles.first() {
+            return Err(RestoreError::Unreadable(trouble.clone()));
+        }
         // Corruption may hide the end of the log, but it cannot have changed a committed prefix.
         let trusted = matches!(report.outcome(), Outcome::Clean | Outcome::Heals)
             || index.is_some_and(|index| index <= summary.hard_state.commit);
@@ -156,20 +166,27 @@ impl Restore {
         else {
             return Err(RestoreError::Corrupt(report.to_string()));
         };
-        if index.is_none() && lacks_acknowledged_data(report) {
-            return Err(RestoreError::Truncated { last: next.saturating_sub(1) });
-        }
         let owner = summary.slot(identity::NODE_SLOT).and_then(|value| identity::decode(&value));
         let snapshots = stored::snapshots(&source, log_id, report.mode, keys);
+        if index.is_none() {
+            if lacks_acknowledged_data(report) {
+                return Err(RestoreError::Truncated { last: next.saturating_sub(1) });
+            }
+            stored::check_end(&entries, &*source, &snapshots).map_err(|error| match error {
+                Error::Log(error) => RestoreError::Log(error),
+                other => other.into(),
+            })?;
+        }
         let source_cluster = match owner {
             Some((_, cluster)) => cluster,
             // An imported snapshot or a repair can leave a node's log without an owner.
-            None if snapshots.list()?.iter().any(names_members) => 0,
+            None if names_members(&snapshots)? => 0,
             None => return Err(RestoreError::NotANode),
         };
-        let id_at = |index| stored::id_at(&entries, &*source, index);
-        let start = LogStart { first, marked: summary.mark.map(|mark| mark.id), id_at };
-        let bases = intact_bases(&snapshots, &start)?;
+        let marked = summary.mark.map(|mark| mark.id);
+        let bases = stored::with_ids(&entries, &*source, |id_at| {
+            intact_bases(&snapshots, &LogStart { first, marked, id_at })
+        })??;
         let (Some(oldest), Some(newest)) = (bases.first(), bases.last()) else {
             let why = format!("no intact snapshot covers the entries before {first}");
             return Err(RestoreError::Corrupt(why));
@@ -183,6 +200,7 @@ impl Restore {
             id: 1,
             cluster,
             drops_encryption: false,
+            safeguards: Safeguards::stored(|slot| summary.slot(slot)).map(|it| it.application),
             source_cluster,
             index,
             base,
@@ -206,21 +224,17 @@ impl Restore {
         self.source_cluster
     }
 
+    /// Whether the backup's log names its node. After a snapshot import or a repair it may not.
+    #[must_use]
+    pub fn has_owner(&self) -> bool {
+        let value = self.entries.report().summary.slot(identity::NODE_SLOT);
+        value.is_some_and(|value| identity::decode(&value).is_some())
+    }
+
     /// Whether the backup is plain, compressed or encrypted.
     #[must_use]
     pub fn source_mode(&self) -> Mode {
         self.entries.report().mode
-    }
-
-    /// The safeguards with which the backup's node ran. The new node needs them too.
-    #[must_use]
-    pub fn safeguards(&self) -> Safeguards {
-        let encryption = self.source_mode() == Mode::Encrypted;
-        Safeguards { encryption, ..self.stored_safeguards().unwrap_or_default() }
-    }
-
-    fn stored_safeguards(&self) -> Option<Safeguards> {
-        Safeguards::stored(|slot| self.entries.report().summary.slot(slot))
     }
 
     /// Creates the new node's log in `dir`, which must not hold a log. After a failure, empty the
@@ -238,10 +252,11 @@ impl Restore {
         if id == 0 || cluster == self.source_cluster {
             return Err(RestoreError::Identity);
         }
-        // The new log takes over the record of the application's bits, which its node then checks.
-        let own = Safeguards { encryption: !options.master_keys().is_empty(), ..self.safeguards() };
-        let dropped = Safeguards { encryption: self.drops_encryption, application: 0 };
-        let checked = Protection { own, dropped }.check(self.safeguards());
+        // The new log records the application's bits, which its node then checks.
+        let only = |encryption| Safeguards { encryption, application: 0 };
+        let (own, dropped) = (only(!options.master_keys().is_empty()), only(self.drops_encryption));
+        let checked =
+            Protection { own, dropped }.check(only(self.source_mode() == Mode::Encrypted));
         checked.map_err(|_| RestoreError::DropsEncryption)?;
         // The node records its address when it first leads.
         let membership = Membership::of([(id, Member::default())]);
@@ -261,8 +276,8 @@ impl Restore {
         batch.reset(self.base.index + 1, snapshot);
         batch.save_hard_state(HardState { term, vote: None, commit: self.base.index });
         batch.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, membership.encode());
-        if let Some(safeguards) = self.stored_safeguards() {
-            safeguards.store(&mut batch);
+        if let Some(application) = self.safeguards {
+            Safeguards { encryption: false, application }.store(&mut batch);
         }
         if let Some(id) = snapshot {
             let configuration = Configuration { index: id.index, membership: membership.clone() };
@@ -336,8 +351,9 @@ fn lacks_acknowledged_data(report: &VerifyReport) -> bool {
         || report.summary.slot(DISOWNED_SLOT).is_some_and(|rejection| !rejection.is_empty())
 }
 
-fn names_members(snapshot: &SnapshotInfo) -> bool {
-    boot::configuration_of(&snapshot.meta, snapshot.id.index).is_ok()
+fn names_members(snapshots: &SnapshotStore) -> hardlog::Result<bool> {
+    let files = boot::readable_snapshots(snapshots, |_| true)?;
+    Ok(files.iter().any(|(id, meta)| boot::configuration_of(meta, id.index).is_ok()))
 }
 
 /// The states from which the log can be replayed, oldest first. Index 0 is the empty state.
@@ -346,7 +362,11 @@ fn intact_bases(
     log: &LogStart<impl Fn(Index) -> Option<EntryId>>,
 ) -> hardlog::Result<Vec<EntryId>> {
     let files: Vec<_> = snapshots.list()?.into_iter().map(|snapshot| snapshot.id).collect();
-    let bases = log.bases(&files).into_iter().rev().map(Base::id);
-    let intact = bases.filter(|base| base.is_none_or(|id| snapshots.verify(id).is_ok()));
-    Ok(intact.map(Option::unwrap_or_default).collect())
+    let mut intact = Vec::new();
+    for base in log.bases(&files).into_iter().rev().map(Base::id) {
+        if base.map_or(Ok(true), |id| boot::is_intact(snapshots, id))? {
+            intact.push(base.unwrap_or_default());
+        }
+    }
+    Ok(intact)
 }

@@ -377,12 +377,12 @@ fn a_sole_voter_keeps_an_unmarked_snapshot_whose_entry_it_lacks() {
     cluster.settle("first");
     let machine = cluster.machine(1);
     let last = machine.core().last_id();
-    let later = EntryId::new(last.index + 10, last.term);
+    let other = EntryId::new(last.index, last.term + 1);
     write_snapshot(machine, last);
-    write_snapshot(machine, later);
+    write_snapshot(machine, other);
     cluster.kill(1);
     let files = cluster.machine(1).driver.log().snapshots().list().unwrap();
-    assert_eq!(files.iter().map(|file| file.id).collect::<Vec<_>>(), [later]);
+    assert_eq!(files.iter().map(|file| file.id).collect::<Vec<_>>(), [other]);
 }
 
 #[test]

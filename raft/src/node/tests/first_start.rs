@@ -7,7 +7,7 @@ use hardlog::{
     fs::sim::{Model, Rng, SimFs},
 };
 
-use super::cluster::{Cluster, Journal, SEGMENT};
+use super::cluster::{Cluster, Journal, SEGMENT, read, until};
 use crate::{
     Config, Error, Node, NodeConfig,
     membership::{Member, Membership},
@@ -83,6 +83,26 @@ fn a_first_start_can_be_repeated_until_the_node_has_a_term() {
     assert!(matches!(start(config()), Err(Error::Network(_))), "the address is in use");
     for _killed in 0..2 {
         start(NodeConfig { listener: listener.try_clone().ok(), ..config() }).unwrap();
+    }
+}
+
+#[test]
+fn a_repeated_first_start_takes_the_corrected_founders() {
+    let mistakes: [fn(NodeConfig) -> NodeConfig; 2] = [NodeConfig::joining, |mut config| {
+        config.peers.insert(2, config.peers[&1]);
+        config
+    }];
+    for mistake in mistakes {
+        let mut cluster = Cluster::start(0);
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        cluster.peers = [(1, listener.local_addr().unwrap())].into();
+        let config = || NodeConfig { listener: listener.try_clone().ok(), ..cluster.config(1) };
+        let start = STARTS[0].1;
+        drop(start(mistake(config()).first_start(true)).unwrap());
+        for is_first in [true, false] {
+            let node = start(config().first_start(is_first)).unwrap();
+            until("the node leads alone", || read(&node.handle()).is_ok());
+        }
     }
 }
 

@@ -12,8 +12,8 @@ use std::{
 use hardlog::{
     Index, Log, Options,
     fs::{
-        DiskFs,
-        sim::{Model, Rng, SimFs},
+        Dir, DiskFs,
+        sim::{Call, Effect, Fault, Model, Rng, SimFs, When},
     },
 };
 
@@ -233,4 +233,35 @@ fn after_a_power_cut_a_restored_log_is_complete_or_refused() {
     disk.clear_hook();
     assert!(refused.load(Ordering::Relaxed) > 0);
     assert!(disk.crash_images(Model::Strict, 8, &mut Rng::new(0)).all(|image| starts(image.fs)));
+}
+
+#[test]
+fn an_error_that_shows_no_loss_never_makes_a_backup_corrupt_or_changes_the_plan() {
+    const EACCES: i32 = 13;
+    const EMFILE: i32 = 24;
+    let mut cluster = Cluster::start(1);
+    snapshot(&cluster, write(&cluster, "first"));
+    let last = write(&cluster, "last");
+    cluster.shutdown(1);
+    let backup = SimFs::new(1);
+    hardlog::backup::backup(&DiskFs::new(cluster.dir(1)), &backup, &mut |_| {}).unwrap();
+    assert!(!backup.names(Dir::Snapshots).is_empty());
+    for (index, errno) in [(None, EMFILE), (Some(last), EMFILE), (None, EACCES)] {
+        let cause = std::io::Error::from_raw_os_error(errno).to_string();
+        for open in 0.. {
+            let disk = backup.kill_image();
+            disk.inject(Fault::once(When::Kind(Call::Open, open), Effect::Fail(errno)));
+            match Restore::plan_on(Arc::new(disk.clone()), index, &[]) {
+                Ok(restore) => assert_eq!((restore.index(), restore.safeguards), (last, Some(0))),
+                Err(error @ (RestoreError::Unreadable(_) | RestoreError::Log(_))) => {
+                    assert!(error.to_string().contains(&cause), "open {open}: {error}");
+                }
+                Err(error) => panic!("open {open}: {error}"),
+            }
+            if disk.faults_triggered() == 0 {
+                assert!(open > 3);
+                break;
+            }
+        }
+    }
 }

@@ -109,6 +109,19 @@ fn a_late_founder_stores_nothing_without_the_safeguard_and_can_repeat_its_first_
 }
 
 #[test]
+fn one_start_drops_a_safeguard_of_a_founder_that_has_no_entries_yet() {
+    let (mut cluster, mut listeners) = protected(2);
+    (1..=2).for_each(|id| cluster.shutdown(id));
+    cluster.safeguards.insert(3, DROPS);
+    cluster.move_to(3, listeners.remove(0));
+    restart(&mut cluster, 3, LACKS).unwrap();
+    cluster.kill(3);
+    (1..=2).for_each(|id| cluster.restart(id));
+    restart(&mut cluster, 3, LACKS).unwrap();
+    assert_runs(&cluster, 3);
+}
+
+#[test]
 fn a_forced_addition_exempts_the_node_also_from_later_starts() {
     let (mut cluster, _) = protected(3);
     let listener = listener();
@@ -172,7 +185,7 @@ fn a_rescued_or_restored_node_needs_the_safeguard() {
 
     cluster.shutdown(2);
     let restore = Restore::plan(cluster.dir(2), None).unwrap();
-    assert_eq!(restore.safeguards(), DROPS.1);
+    assert_eq!(restore.safeguards, Some(PASSWORD));
     restore.write_to(cluster.dir(9), cluster.config(1).log).unwrap();
     let config = NodeConfig { cluster: restore.cluster, dir: cluster.dir(9), ..cluster.config(1) };
     assert_refused(Node::start(config, Journal::default()).map(drop));
