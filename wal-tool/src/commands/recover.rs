@@ -1,14 +1,21 @@
 //! `recover`: salvages a log into a new directory without modifying the data of the source.
 //!
 //! The output is staged under a `.partial` name and moved into place when it is complete.
+//!
+//! INVARIANT: the two logs of a move never both vote. The output is published as a copy, then the
+//! source is marked as one, and only then does the output lose its mark.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use hardlog::{
     Error, MasterKey, Options,
-    fs::{DiskFs, Fs, LockState},
+    fs::{Dir, DiskFs, Fs, LockState},
     inspect::{self, Inventory, Outcome},
-    internal,
+    internal::{self, layout::BACKUP_MARKER},
     repair::{self, Loss, Recovered, RepairOptions, Step},
 };
 use serde_json::json;
@@ -16,7 +23,7 @@ use serde_json::json;
 use crate::{
     base::{
         exit::{self, CommandResult, Failure},
-        number,
+        interrupt, number,
         out::{Format, Out, Style, note},
         staging::{self, StagedDir},
     },
@@ -71,17 +78,25 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     out.clear_progress();
     let mut recovered = recovered?;
     drop(to);
-    if let Some(before) = &moved {
-        complete_move(args, before, staged)?;
-        recovered.report.is_backup_copy = false;
-    } else {
-        staged.commit()?;
-    }
+    let unfinished = match &moved {
+        Some(before) => interrupt::deferred(|| complete_move(args, before, staged))?.err(),
+        None => staged.commit().map(|()| None)?,
+    };
+    // An unfinished move has its own next step, so the advice for a copy would mislead.
+    recovered.report.is_backup_copy &= moved.is_none();
     let code = match recovered.plan.to_accept() {
+        _ if unfinished.is_some() => exit::UNREADABLE,
         Some(_) => exit::DAMAGED,
         None => recovered.report.outcome().code(),
     };
-    print_result(&recovered, args, code, out)?;
+    print_result(&recovered, args, code, moved.is_some() && unfinished.is_none(), out)?;
+    if let Some(error) = unfinished {
+        let (old, new) = (args.dir.display(), args.output.display());
+        note(&format!(
+            "cannot finish the move of {old}: {error}; {new} is complete, but refuses to vote; {}",
+            last_step(args)
+        ));
+    }
     if moved.is_none() && args.selector.key.is_none() {
         print_move_hint(out)?;
     }
@@ -96,6 +111,15 @@ fn check_movable(args: &Args) -> Result<Inventory, Failure> {
         Err(Error::Locked { path: args.dir.clone(), holder: source.lock_holder() }.into())
     } else if args.selector.key.is_some() {
         Err(not_moved(args, "one group cannot replace the whole directory"))
+    } else if is_copy(&args.output) {
+        let (old, new) = (args.dir.display(), args.output.display());
+        let next = match found.is_backup_copy {
+            true => last_step(args),
+            false => "delete it, and repeat the command".to_owned(),
+        };
+        Err(Failure::Refused(format!(
+            "cannot move {old}: {new} is not empty; if an unfinished move of {old} has left it, {next}"
+        )))
     } else if found.is_backup_copy {
         Err(not_moved(args, "it is a copy itself, and may lack votes"))
     } else {
@@ -103,25 +127,49 @@ fn check_movable(args: &Args) -> Result<Inventory, Failure> {
     }
 }
 
-/// Lets the new log vote, and keeps the source from voting. `before` lists the source before it was
+/// Returns whether `dir` is a complete log that is marked as a copy.
+fn is_copy(dir: &Path) -> bool {
+    !staging::is_vacant(dir)
+        && inspect::list_files(&DiskFs::new(dir)).is_ok_and(|found| found.is_backup_copy)
+}
+
+/// Tells the operator how to finish a move by hand.
+fn last_step(args: &Args) -> String {
+    let [root, tmp] = [args.output.clone(), args.output.join(Dir::Tmp.name())]
+        .map(|dir| shell_quote(&dir.join(BACKUP_MARKER)));
+    let old = args.dir.display();
+    format!(
+        "make sure that {old} has not run since and never runs again, and then delete {root} and {tmp}"
+    )
+}
+
+/// Keeps the source from voting, and lets the new log vote. `before` lists the source before it was
 /// read. It was not locked for that, because the end of a locked log counts as a write in progress.
-fn complete_move(args: &Args, before: &Inventory, staged: StagedDir) -> Result<(), Failure> {
+///
+/// The inner error leaves the new log in place as a copy, because reading a failing disk again may
+/// save less.
+fn complete_move(
+    args: &Args,
+    before: &Inventory,
+    staged: StagedDir,
+) -> Result<Result<(), Error>, Failure> {
     let source = DiskFs::new(&args.dir);
-    // A failing disk may be read-only, and then has no lock to take.
     let lock = source.lock();
     let is_open = lock.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock);
     // An open writes a new segment before any vote.
     if is_open || inspect::list_files(&source)?.segments != before.segments {
         return Err(not_moved(args, "a process has opened it meanwhile"));
     }
-    staged.commit_move()?;
-    // A damaged source may lack `tmp/`. If that cannot be made, the next call reports it.
-    drop(source.make_dirs());
-    // This comes last, so that an interrupted move can be repeated.
-    if let Err(e) = internal::mark_as_copy(&source) {
-        note(&format!("warning: {e}; the old log may still vote, so never start a node on it"));
-    }
-    Ok(())
+    staged.commit()?;
+    let lock = lock.map_err(|source| Error::Io { op: "lock", path: args.dir.clone(), source });
+    Ok(lock.and_then(|_lock| {
+        // A damaged source may lack `tmp/`. If that cannot be made, the next call reports it.
+        drop(source.make_dirs());
+        // A full disk has no room for the text of the mark. The empty file that the first call
+        // then leaves counts too, and the second call makes it durable.
+        internal::mark_as_copy(&source).or_else(|_| internal::mark_as_copy(&source))?;
+        internal::unmark_copy(&DiskFs::new(&args.output))
+    }))
 }
 
 fn not_moved(args: &Args, why: &str) -> Failure {
@@ -133,6 +181,7 @@ fn print_result(
     recovered: &Recovered,
     args: &Args,
     code: u8,
+    is_moved: bool,
     out: &mut Out,
 ) -> std::io::Result<()> {
     let Recovered { plan, report, quarantined, .. } = recovered;
@@ -142,6 +191,7 @@ fn print_result(
             "exit": code,
             "dir": args.dir.display().to_string(),
             "output": args.output.display().to_string(),
+            "moved": is_moved,
             "first": report.summary.window.map(|(first, _)| first),
             "next": report.summary.window.map(|(_, next)| next),
             "loss": plan.loss.as_ref().map(Loss::range),
@@ -182,7 +232,7 @@ fn print_result(
         );
         return paragraph("ADVICE  ", &text, out);
     }
-    if !report.is_backup_copy && matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
+    if is_moved && matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
         let (old, new) = (shell_quote(&args.dir), shell_quote(&args.output));
         out.line(&format!("  to use it, move {old} away, and move {new} to its place"))?;
     }

@@ -148,6 +148,8 @@ fn plan() -> Fields {
 fn recovered() -> Fields {
     with_exit_and_dir(vec![
         ("output", text()),
+        // Whether `--move` has retired the source, so that the output is no longer a copy.
+        ("moved", super::boolean()),
         ("first", or_null(count())),
         ("next", or_null(count())),
         ("loss", or_null(text())),
