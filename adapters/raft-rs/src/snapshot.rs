@@ -263,8 +263,12 @@ impl View {
             convert::decode_membership(stored)
                 .is_ok_and(|(index, stored)| index == id.index && stored == *meta.get_conf_state())
         };
+        let is_stored = || match store.verify(id) {
+            Err(error) if error.shows_loss() => Ok(false),
+            verified => verified.map(|file| has_same_members(&file.meta)),
+        };
         // A repeated or empty message must not replace a complete file of the same snapshot.
-        let mark = if is_aside || store.verify(id).is_ok_and(|file| has_same_members(&file.meta)) {
+        let mark = if is_aside || is_stored()? {
             store.open(id)?.mark()
         } else {
             // DURABILITY: `commit` syncs the file and its name before a batch marks it.

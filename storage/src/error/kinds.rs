@@ -215,7 +215,8 @@ impl Error {
     pub fn is_shortage(&self) -> bool {
         match self {
             Self::Full { .. } => true,
-            Self::Io { source, .. } => {
+            Self::Io { source, .. }
+            | Self::Key { why: super::KeyError::Unreadable(source), .. } => {
                 crate::fs::is_shortage(source)
                     || Self::find_in(source).is_some_and(Self::is_shortage)
             }
@@ -271,8 +272,11 @@ impl Error {
         matches!(self, Self::Io { source, .. } if crate::fs::disk::is_unreadable(source))
     }
 
-    /// Returns whether a file is corrupt, or an I/O error [shows a loss](crate::fs::shows_loss).
-    pub(crate) fn shows_loss(&self) -> bool {
+    /// Returns whether a file is corrupt, missing or on unreadable sectors. No other error may count
+    /// as damage.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shows_loss(&self) -> bool {
         let Self::Io { source, .. } = self else { return matches!(self, Self::Corrupt(_)) };
         crate::fs::shows_loss(source)
     }

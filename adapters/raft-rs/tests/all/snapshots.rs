@@ -4,7 +4,10 @@ use std::io::{Read, Write};
 
 use hardlog::{
     SnapshotMark,
-    fs::{Dir, sim::SimFs},
+    fs::{
+        Dir,
+        sim::{EMFILE, Effect, Fault, SimFs, When},
+    },
 };
 use hardlog_raft_rs::{
     Error, LogStorage, SnapshotData, Update,
@@ -267,6 +270,22 @@ fn a_truncated_repeat_does_not_replace_the_installed_snapshot() {
         storage.write(Update { snapshot: Some(&sent), ..Update::default() }).unwrap();
         let file = storage.restore().unwrap().unwrap().1;
         assert_eq!(std::io::read_to_string(file).unwrap(), "complete");
+    }
+}
+
+#[test]
+fn a_shortage_does_not_let_a_repeat_replace_the_installed_snapshot() {
+    for call in 0..20 {
+        let disk = SimFs::new(1);
+        let mut storage = open(&disk);
+        let [complete, empty] = ["complete", ""].map(|data| snapshot(9, 6, &[1, 2], data));
+        storage.write(Update { snapshot: Some(&complete), ..Update::default() }).unwrap();
+        disk.inject(Fault::once(When::Any(disk.calls() + call), Effect::Fail(EMFILE)));
+        drop(storage.write(Update { snapshot: Some(&empty), ..Update::default() }));
+        disk.clear_faults();
+        drop(storage);
+        let file = open(&disk).restore().unwrap().unwrap().1;
+        assert_eq!(std::io::read_to_string(file).unwrap(), "complete", "call {call}");
     }
 }
 
