@@ -24,7 +24,7 @@ pub(crate) struct SegmentHeaders {
     pub(crate) valid: BTreeMap<SegmentId, (SegmentHeader, u64)>,
     /// The headers of which one copy or both are corrupt.
     pub(crate) defects: BTreeMap<SegmentId, Defect>,
-    pub(super) troubles: Troubles,
+    pub(crate) troubles: Troubles,
     /// The id of the newest segment file, whether or not it is readable.
     pub(crate) newest: SegmentId,
 }

@@ -157,6 +157,7 @@ impl LiveEntries {
         if rows.is_none() {
             let codec = store.codec;
             store = Request::new(fs, &inventory, &codec, Depth::Batches).run();
+            store.troubles.check_obstacles()?;
             // A segment that was deleted meanwhile only makes its entries missing.
             if !store.troubles.list.is_empty() {
                 troubles = store.troubles;

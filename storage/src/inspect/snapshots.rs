@@ -1,12 +1,15 @@
 //! Verifies snapshot files and checks them against each group's latest snapshot mark.
 
 use crate::{
-    assess::finding::{Code, Finding, ReadFailure, Severity},
+    assess::{
+        finding::{Code, Finding, ReadFailure, Severity},
+        troubles::is_obstacle,
+    },
     batch::groups::GroupNumber,
     directory::Inventory,
     entry::EntryId,
     envelope::{Codec, Mode},
-    error::{Damage, Error, Evidence, Reason},
+    error::{Damage, Error, Evidence, Reason, Result},
     fs::{Dir, Fs},
     inspect::report::{SnapshotReport, VerifyReport},
     layout::SnapshotName,
@@ -23,12 +26,13 @@ pub(crate) struct SnapshotAccess<'a> {
 }
 
 /// Checks all snapshot files and adds the results to `report`, which must list every group.
+/// Fails at an error that says nothing about a file.
 pub(crate) fn check(
     access: SnapshotAccess<'_>,
     inventory: &Inventory,
     report: &mut VerifyReport,
     read: &mut dyn FnMut(&str, u64),
-) {
+) -> Result<()> {
     let is_log_known = report.groups.iter().any(|group| group.log.log_id.is_some());
     for (parts, file_len) in inventory.snapshot_files() {
         let name = parts.file_name();
@@ -39,19 +43,20 @@ pub(crate) fn check(
         let sound = false;
         let mut file = SnapshotReport { name, group, id, file_len, len, marked, sound };
         if inventory.segments.is_empty() || !is_log_known {
-            access.check_lone_file(&mut file, report);
+            access.check_lone_file(&mut file, report)?;
         } else {
-            access.check_file(parts.group, &mut file, report);
+            access.check_file(parts.group, &mut file, report)?;
         }
         read(&file.name, file_len);
         report.snapshots.push(file);
     }
+    Ok(())
 }
 
 impl SnapshotAccess<'_> {
     /// Verifies the checksums of a snapshot file whose directory has no readable segment. Nothing says
     /// which log it belongs to or whether it is needed, and it may be the only data that is left.
-    fn check_lone_file(self, file: &mut SnapshotReport, report: &mut VerifyReport) {
+    fn check_lone_file(self, file: &mut SnapshotReport, report: &mut VerifyReport) -> Result<()> {
         let path = self.fs.file_path(Dir::Snapshots, &file.name);
         let opened = SnapshotReader::open_in(self.fs, Dir::Snapshots, &file.name, None);
         let checked = opened.and_then(|mut reader| {
@@ -66,12 +71,19 @@ impl SnapshotAccess<'_> {
                 let finding = Finding::warning(Code::W501, &damage.file, damage.reason);
                 report.findings.push(finding.at(damage.offset, 0));
             }
+            Err(e) if is_obstacle(&e) => return Err(e),
             Err(e) => report.troubles.push(ReadFailure::new(path, &e)),
         }
+        Ok(())
     }
 
     /// Reads a snapshot file of the group `number`, and completes its row.
-    fn check_file(self, number: GroupNumber, file: &mut SnapshotReport, report: &mut VerifyReport) {
+    fn check_file(
+        self,
+        number: GroupNumber,
+        file: &mut SnapshotReport,
+        report: &mut VerifyReport,
+    ) -> Result<()> {
         let path = self.fs.file_path(Dir::Snapshots, &file.name);
         let note = |detail| Finding::new(Code::W103, Severity::Note, &path, detail);
         let Ok(at) = report.groups.binary_search_by_key(&number, |group| group.number) else {
@@ -81,7 +93,8 @@ impl SnapshotAccess<'_> {
                 true => "its group was removed, or the damage destroyed the record of the group",
                 false => "its group was removed; the file will be deleted automatically",
             };
-            return report.findings.push(note(detail));
+            report.findings.push(note(detail));
+            return Ok(());
         };
         let group = &report.groups[at];
         let named = SnapshotName::new(number, file.id);
@@ -119,8 +132,10 @@ impl SnapshotAccess<'_> {
             }
             // The file was deleted after the directory was listed.
             Err(e) if e.is_not_found() && !file.marked => {}
+            Err(e) if is_obstacle(&e) => return Err(e),
             Err(e) => report.troubles.push(ReadFailure::new(path, &e)),
         }
+        Ok(())
     }
 }
 

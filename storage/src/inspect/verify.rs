@@ -5,6 +5,9 @@
 //! those that appear in every pass are reported.
 //!
 //! A full verification reads the device. A quick one reads the page cache, as an open does.
+//!
+//! INVARIANT: a pass that meets an I/O error which shows no loss, such as a shortage, fails with that
+//! error. Every report comes from [`verify_once`], so none presents such an error as damage.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -121,8 +124,10 @@ pub struct Progress<'a> {
 /// ```
 ///
 /// # Errors
-/// `NotALog`; `Io` if the directory cannot be listed; `Group` if the selected group does not exist.
-/// All other problems are returned in the report.
+/// `NotALog`; `Group` if the selected group does not exist; `Io` if the directory cannot be listed,
+/// or a read fails for a reason that says nothing about the data, such as a
+/// [shortage](crate::Error::is_shortage) or a denied permission. All other problems are returned in
+/// the report.
 pub fn verify(
     fs: &dyn Fs,
     options: VerifyOptions,
@@ -252,6 +257,7 @@ fn verify_once(
         progress(Progress { file, done, total });
     };
     let headers = SegmentHeaders::read(fs, &found);
+    headers.troubles.check_obstacles()?;
     let codec = match headers.newest_valid() {
         Some(newest) if keys.is_some() || newest.mode() != Mode::Encrypted => {
             unlock(fs, newest, &Options::new().keys(keys.unwrap_or_default().iter().cloned()))?
@@ -265,6 +271,7 @@ fn verify_once(
     let depth = if options.quick { Depth::Quick } else { Depth::Entries };
     let request = Request { threads, is_summary, ..Request::new(fs, &found, &codec, depth) };
     let assessment = request.run_with(headers, &mut |id, len| read(&segment_name(id), len));
+    assessment.troubles.check_obstacles()?;
     let mut report = summarize(fs, &found, &assessment, options.group)?;
     report.quick = options.quick;
     for name in &found.irregular {
@@ -273,7 +280,7 @@ fn verify_once(
         report.troubles.push(ReadFailure::Io { file, message });
     }
     let access = SnapshotAccess { fs: snapshot_fs, codec: &codec, quick: quick_snapshots };
-    snapshots::check(access, &found, &mut report, &mut read);
+    snapshots::check(access, &found, &mut report, &mut read)?;
     finish(fs, &assessment, &mut report);
     report.cached = device.has_used_cache();
     let after = fs.lock_state();

@@ -153,26 +153,27 @@ impl SnapshotStore {
     /// then stay unlisted until that file or the log is opened.
     ///
     /// # Errors
-    /// `Io` if the directory cannot be listed. An error in one file is reported in
-    /// [`SnapshotInfo::damage`]. If that error is `Key`, the store lacks the master key and the
-    /// file may be intact.
+    /// `Io` if the directory cannot be listed, or in a [shortage](Error::is_shortage). Any other
+    /// error in one file is reported in [`SnapshotInfo::damage`]. If that error is `Key`, the store
+    /// lacks the master key and the file may be intact.
     pub fn list(&self) -> Result<Vec<SnapshotInfo>> {
         let rows = self.listing()?.into_iter().filter_map(|(name, file_len)| {
             match self.open_named(name) {
-                Ok(reader) => Some(reader.info()),
+                Ok(reader) => Some(Ok(reader.info())),
                 // The file was deleted after the directory was listed.
                 Err(e) if e.is_not_found() => None,
-                Err(e) => Some(SnapshotInfo {
+                Err(e) if e.is_shortage() => Some(Err(e)),
+                Err(e) => Some(Ok(SnapshotInfo {
                     id: EntryId::new(name.index, name.term),
                     meta: Bytes::new(),
                     len: 0,
                     file_len,
                     mark: None,
                     damage: Some(Arc::new(e)),
-                }),
+                })),
             }
         });
-        Ok(rows.collect())
+        rows.collect()
     }
 
     /// Selects and verifies the snapshot to restore from.

@@ -248,9 +248,12 @@ impl StagedDir {
 
 impl Drop for StagedDir {
     fn drop(&mut self) {
-        if self.cleanup.is_some() {
-            // Ignore errors: a leftover directory is recognisable by its name.
-            let _ = fs::remove_dir_all(&self.partial);
+        // The removal needs descriptors, and a lack of those may be why the command failed.
+        if self.cleanup.is_some()
+            && fs::remove_dir_all(&self.partial).is_err()
+            && self.partial.exists()
+        {
+            self.claim.abandon();
         }
     }
 }

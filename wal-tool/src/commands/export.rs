@@ -73,6 +73,12 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     if args.all_groups {
         check_whole(&fs, report)?;
     }
+    if let LockState::Unknown(holder) = &report.lock {
+        note(&format!(
+            "the log may be open ({holder}), so the export records a lost vote; if that process \
+             has ended, start and stop the application once, and repeat the export"
+        ));
+    }
     args.output.iter().try_for_each(|to| staging::outside_snapshots(&args.dir, to))?;
     let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
     let to: Box<dyn Write + '_> = match &mut file {
@@ -217,7 +223,7 @@ fn header(report: &VerifyReport, summary: &Summary, dir: &Path) -> Result<LogHea
     Err(Failure::Damaged(format!("cannot export {}: {why}; run {next}", dir.display())))
 }
 
-/// Writes the marked snapshot, if there is one. Returns `false` if it cannot be read completely.
+/// Writes the marked snapshot, if there is one. Returns `false` if it is damaged or missing.
 fn snapshot(
     store: Option<SnapshotStore>,
     summary: &Summary,
@@ -226,9 +232,10 @@ fn snapshot(
     let Some((mark, store)) = summary.mark.zip(store) else {
         return Ok(true);
     };
-    let Ok(mut reader) = store.open(mark.id) else { return Ok(false) };
-    match lines.snapshot(&mut reader) {
-        Err(failure @ Failure::Output(_)) => Err(failure),
-        written => Ok(written.is_ok()),
+    let opened = store.open(mark.id).map_err(Failure::Log);
+    match opened.and_then(|mut reader| lines.snapshot(&mut reader)) {
+        Err(Failure::Damaged(_)) => Ok(false),
+        Err(Failure::Log(e)) if e.shows_loss() => Ok(false),
+        written => written.map(|()| true),
     }
 }

@@ -194,14 +194,14 @@ fn show(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult
     let catalog = SnapshotCatalog::open(&args.dir, args.selector, &options)?;
     let info = catalog.find(&args.dir, args.index)?;
     let marked = catalog.is_marked(&info);
-    let mut prefix = vec![0; PREVIEW_LEN];
-    let preview = match info.damage.as_ref() {
-        Some(damage) => Err(damage.to_string()),
-        None => catalog.store.open(info.id).map_err(|e| e.to_string()).and_then(|mut reader| {
-            let got = reader.read(&mut prefix).map_err(|e| e.to_string())?;
-            prefix.truncate(got);
-            Ok(prefix)
-        }),
+    let read = catalog.store.open(info.id).and_then(|reader| {
+        let mut prefix = Vec::new();
+        reader.take(PREVIEW_LEN as u64).read_to_end(&mut prefix)?;
+        Ok(prefix)
+    });
+    let preview = match read {
+        Err(e) if !e.shows_loss() => return Err(e.into()),
+        read => read.map_err(|e| e.to_string()),
     };
     let code = match (&preview, marked) {
         (Ok(_), _) => CLEAN,

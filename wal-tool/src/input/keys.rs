@@ -41,9 +41,11 @@ impl KeyFiles {
     pub(crate) fn load(&self) -> Result<Vec<MasterKey>, Failure> {
         // The error may omit the file's name, so say where that came from.
         let source = if self.files.is_empty() { KEY_FILE_VARIABLE } else { "--key-file" };
-        let read =
-            |file| MasterKey::from_file(file).map_err(|e| Failure::Key(format!("{source} {e}")));
-        self.files().into_iter().map(read).collect()
+        let failed = |e: hardlog::Error| match e.is_shortage() {
+            true => Failure::Io(format!("{source} {e}")),
+            false => Failure::Key(format!("{source} {e}")),
+        };
+        self.files().into_iter().map(|file| MasterKey::from_file(file).map_err(failed)).collect()
     }
 }
 

@@ -267,6 +267,79 @@ fn a_move_retires_a_source_that_has_lost_its_tmp_directory() {
     assert!(votes(&home.join("new")) && !votes(&home.join("log")));
 }
 
+/// Deletes the files that `message` ends with.
+fn delete_as_told(home: &Path, message: &[u8]) {
+    let message = text(message);
+    let (_, files) = message.trim().rsplit_once("then delete ").expect("it has the next step");
+    for file in files.split(" and ") {
+        fs::remove_file(home.join(file)).expect("remove the file");
+    }
+}
+
+#[test]
+fn a_move_that_cannot_mark_its_source_fails_and_prints_the_last_step() {
+    let fixture = Home::new(false);
+    let home = fixture.reset();
+    // Root ignores permissions, but cannot lock the log without its lock file either.
+    drop(fs::remove_file(home.join("log/LOCK")));
+    fs::create_dir(home.join("log/LOCK")).expect("create the directory");
+    let output = crate::tool(home, "recover log --output new --move --key-file a --json");
+    let object: Value = serde_json::from_slice(&output.stdout).expect("parse the JSON");
+    assert_eq!((code(&output), &object["exit"], &object["moved"]), (4, &4.into(), &false.into()));
+    assert!(votes(&home.join("log")) && !votes(&home.join("new")));
+    delete_as_told(home, &output.stderr);
+    assert!(votes(&home.join("new")));
+}
+
+#[test]
+fn repeating_an_interrupted_move_prints_the_way_on() {
+    let fixture = Home::new(false);
+    let home = fixture.reset();
+    let line = "recover log --output new --move --key-file a";
+    succeed(home, "recover log --output new --key-file a");
+    let refused = text(&run(home, line).stderr);
+    assert!(refused.contains("delete it, and repeat the command"), "{refused}");
+    hardlog::internal::mark_as_copy(&hardlog::fs::DiskFs::new(home.join("log"))).expect("mark it");
+    delete_as_told(home, &run(home, line).stderr);
+    assert!(votes(&home.join("new")) && !votes(&home.join("log")));
+}
+
+#[test]
+fn the_export_of_a_log_that_may_be_open_records_a_lost_vote() {
+    let fixture = Home::new(false);
+    let home = fixture.reset();
+    fs::write(home.join("log/LOCK"), "process 7 on another-host, since 1\n").expect("write it");
+    let output = run(home, "export log --key-file a --plaintext -o rows");
+    assert!(text(&output.stderr).contains("lost vote"), "{output:?}");
+    succeed(home, "import new rows --move");
+    assert!(!votes(&home.join("new")));
+}
+
+#[test]
+fn a_command_that_lacks_descriptors_names_the_cause_and_gives_no_verdict() {
+    let fixture = Home::new(false);
+    let moving = ("recover", "recover log --output new --move --key-file a".to_owned());
+    for (name, line) in lines().chain([moving]) {
+        // Below that, the program cannot be loaded.
+        for limit in 4.. {
+            let home = fixture.reset();
+            let script = format!(r#"ulimit -n {limit}; exec "$0" {line}"#);
+            let output = Command::new("sh").args(["-c", &script, TOOL]).current_dir(home).output();
+            let output = output.expect("the shell runs");
+            if name == "recover" && home.join("new").exists() {
+                assert!(!votes(&home.join("new")) || !votes(&home.join("log")), "{script}");
+            }
+            let printed = text(&output.stdout) + &text(&output.stderr);
+            assert!(!printed.contains("DAMAGED"), "{script}: {printed}");
+            if code(&output) == 0 {
+                break;
+            }
+            let is_named = printed.contains("(os error 24)");
+            assert!(code(&output) == 4 && is_named && limit < 64, "{script}: {output:?}");
+        }
+    }
+}
+
 #[test]
 fn the_mark_in_tmp_of_an_earlier_release_still_counts() {
     let fixture = Home::new(false);

@@ -214,7 +214,7 @@ fn the_name_of_a_snapshot_that_a_failed_commit_has_left_is_durable_before_its_ma
     }
 }
 
-/// Checks that `examine` returns the same as without an error, or `None` for a reported failure.
+/// Checks that `examine` returns the same as without an error, or `None` for a failure.
 fn assert_fails_or_agrees<T: Debug + PartialEq>(examine: impl Fn(&SimFs) -> Option<T>) {
     for damage in ALL.into_iter().take(budget(2, ALL.len())) {
         let fs = damaged(damage);
@@ -232,12 +232,15 @@ fn assert_fails_or_agrees<T: Debug + PartialEq>(examine: impl Fn(&SimFs) -> Opti
 }
 
 #[test]
-fn an_error_during_a_verification_is_reported_or_harmless() {
+fn a_shortage_fails_a_verification_or_is_harmless() {
     for is_quick in [false, true] {
         assert_fails_or_agrees(|fs| {
             let options = VerifyOptions::new().quick(is_quick).threads(1);
             let report = inspect::verify(fs, options, &mut |_| {}).ok()?;
-            report.troubles.is_empty().then(|| format!("{:?}", report.findings))
+            Some(format!(
+                "{:?}",
+                (report.outcome(), &report.findings, &report.troubles, &report.summary)
+            ))
         });
     }
 }
@@ -255,7 +258,7 @@ fn an_error_while_entries_are_listed_is_reported_or_harmless() {
             ControlFlow::Continue(())
         };
         window.entries(fs, 1..=2, &mut add).ok()?;
-        window.report().troubles.is_empty().then_some(items)
+        Some((window.report().outcome(), items))
     });
 }
 
@@ -263,6 +266,36 @@ fn an_error_while_entries_are_listed_is_reported_or_harmless() {
 fn an_error_while_a_repair_is_planned_is_reported_or_harmless() {
     assert_fails_or_agrees(|fs| {
         let plan = repair::plan(fs, &RepairOptions::default()).ok()?;
-        plan.troubles.is_empty().then_some((plan.steps, plan.loss, plan.hopeless))
+        Some((plan.outcome, plan.steps, plan.loss, plan.hopeless))
+    });
+}
+
+#[test]
+fn a_shortage_is_never_a_verdict_about_a_healthy_log_or_its_snapshots() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(on(&fs), options()).unwrap();
+    let id = EntryId::new(100, 3);
+    let mark = log.snapshots().begin(id, b"").unwrap().commit().unwrap();
+    log.write(Batch::new().mark_snapshot(mark).reset(101, Some(id))).unwrap();
+    let log_id = log.log_id();
+    log.close().unwrap();
+    // The next open starts a second segment.
+    Log::open_on(on(&fs), options()).unwrap().0.close().unwrap();
+    let examine = |fs: &SimFs| -> Result<()> {
+        for is_quick in [false, true] {
+            let how = VerifyOptions::new().quick(is_quick).threads(1);
+            let report = inspect::verify(fs, how, &mut |_| {})?;
+            assert_eq!(report.outcome(), inspect::Outcome::Clean, "{report}");
+            assert_eq!(report.summary.mark, Some(mark));
+        }
+        let files = crate::SnapshotStore::new(on(fs), log_id, &options()).list()?;
+        assert_eq!(files[0].mark, Some(mark), "{files:?}");
+        Ok(())
+    };
+    let before = fs.calls();
+    examine(&fs).unwrap();
+    with_each_call_failing(&fs, fs.calls() - before, EMFILE, |fs, call| {
+        let error = examine(fs).err();
+        assert!(error.as_ref().is_none_or(Error::is_shortage), "call {call}: {error:?}");
     });
 }

@@ -83,6 +83,11 @@ impl Claim {
         sync_dir(parent(&self.path))
     }
 
+    /// Leaves the claim's file as a killed command does, so that the next one cleans up.
+    pub(super) const fn abandon(&mut self) {
+        self.is_released = true;
+    }
+
     /// Ends the claim, after the output has been moved into place.
     pub(super) fn release(&mut self) -> io::Result<()> {
         self.is_released = true;

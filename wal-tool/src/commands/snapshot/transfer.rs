@@ -242,8 +242,10 @@ fn import_into_log(
     let catalog = SnapshotCatalog::open(dir, GroupSelector::default(), &options)?;
     let summary = &catalog.report.summary;
     let is_marked = summary.mark.is_some_and(|mark| mark.id == id);
-    if is_marked && catalog.store.verify(id).is_ok() {
-        return Ok(ImportOutcome::AlreadyPresent);
+    match is_marked.then(|| catalog.store.verify(id)) {
+        Some(Ok(_)) => return Ok(ImportOutcome::AlreadyPresent),
+        Some(Err(e)) if !e.shows_loss() => return Err(e.into()),
+        _ => {}
     }
     // An open changes the directory, so check the history and the input before it.
     if !is_marked {

@@ -16,7 +16,6 @@ pub(crate) mod writer;
 
 use hardlog::{
     Class, DataLoss,
-    fs::LockState,
     inspect::{Summary, VerifyReport},
 };
 use serde::{Deserialize, Serialize};
@@ -68,7 +67,7 @@ impl LogHeader {
     /// Describes a log that has the entries from `first` to before `next`.
     pub(crate) fn new(report: &VerifyReport, summary: &Summary, (first, next): (u64, u64)) -> Self {
         // Not even `import --move` can make up for the votes that these exports lack.
-        let is_stale = report.is_backup_copy || matches!(report.lock, LockState::Held(_));
+        let is_stale = report.is_backup_copy || report.lock.may_be_live();
         let loss = summary.data_loss().max(is_stale.then_some(DataLoss::Vote));
         let slots = summary.meta.iter().map(|(key, class, value)| Slot {
             key: *key,

@@ -101,6 +101,6 @@ pub(crate) fn read_piece(reader: &mut SnapshotReader) -> Result<Option<Vec<u8>>,
     match reader.take(PIECE_LEN).read_to_end(&mut piece) {
         Ok(len) => Ok((len > 0).then_some(piece)),
         Err(e) if e.kind() == io::ErrorKind::InvalidData => Err(Failure::Damaged(e.to_string())),
-        Err(e) => Err(Failure::Io(e.to_string())),
+        Err(e) => Err(Failure::Log(e.into())),
     }
 }
