@@ -82,14 +82,14 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         Some(before) => interrupt::deferred(|| complete_move(args, before, staged))?.err(),
         None => staged.commit().map(|()| None)?,
     };
-    // An unfinished move has its own next step, so the advice for a copy would mislead.
-    recovered.report.is_backup_copy &= moved.is_none();
+    let is_moved = moved.is_some() && unfinished.is_none();
+    recovered.report.is_backup_copy &= !is_moved;
     let code = match recovered.plan.to_accept() {
         _ if unfinished.is_some() => exit::UNREADABLE,
         Some(_) => exit::DAMAGED,
         None => recovered.report.outcome().code(),
     };
-    print_result(&recovered, args, code, moved.is_some() && unfinished.is_none(), out)?;
+    print_result(&recovered, args, code, is_moved, out)?;
     if let Some(error) = unfinished {
         let (old, new) = (args.dir.display(), args.output.display());
         note(&format!(
@@ -231,6 +231,10 @@ fn print_result(
              copy the vote, the slots, the snapshot and the entries into it"
         );
         return paragraph("ADVICE  ", &text, out);
+    }
+    // An unfinished move has its own next step, which must come before any start.
+    if args.moved.is_declared && !is_moved {
+        return Ok(());
     }
     if is_moved && matches!(report.outcome(), Outcome::Clean | Outcome::Heals) {
         let (old, new) = (shell_quote(&args.dir), shell_quote(&args.output));
