@@ -23,8 +23,9 @@ use crate::{
         staging::UNFINISHED,
     },
     layout::{
-        BACKUP_MARKER, BALLAST_SCRATCH, Classified, RAFT_ENGINE_MARKER, STAGING_DIR, STAGING_LOCK,
-        SegmentId, SnapshotName, classify, other_store, segment_name,
+        BACKUP_FILES, BACKUP_MANIFEST, BACKUP_MARKER, BALLAST_SCRATCH, Classified,
+        RAFT_ENGINE_MARKER, STAGING_DIR, STAGING_LOCK, SegmentId, SnapshotName, classify,
+        other_store, segment_name,
     },
 };
 
@@ -251,6 +252,27 @@ pub(crate) fn check_no_other_store(fs: &dyn Fs) -> Result<()> {
     let Some(store) = files.iter().find_map(|name| other_store(name)) else { return Ok(()) };
     files.retain(|name| other_store(name) == Some(store));
     Err(Error::OtherStore { path: fs.root().to_path_buf(), store, files })
+}
+
+/// Fails if the directory is the top of a backup. Whoever starts a node there expects its data.
+///
+/// # Errors
+/// `Io`.
+pub(crate) fn check_no_backup(fs: &dyn Fs) -> Result<()> {
+    let entries = match list(fs, Dir::Root) {
+        Err(e) if e.is_not_found() => return Ok(()),
+        listed => listed?,
+    };
+    let has = |name| entries.iter().any(|entry| entry.name == name);
+    if !has(BACKUP_MANIFEST) || !has(BACKUP_FILES) {
+        return Ok(());
+    }
+    let why = format!(
+        "it is a backup, with {BACKUP_MANIFEST} and {BACKUP_FILES}/; run `wal-tool restore {} \
+         NEW-DIR`, and use the new directory",
+        shell_quote(fs.root())
+    );
+    Err(Error::io("create a log in", fs.root(), io::Error::new(ErrorKind::AlreadyExists, why)))
 }
 
 /// Returns the name of the first file in `dirs` that holds data of a log. The root may be missing.

@@ -29,6 +29,11 @@ pub const RAFT_ENGINE_GUARD: &str = "0000000000000001.raftlog";
 /// store by raft-engine's file extension. raft-engine ignores it, and a backup includes it.
 pub const RAFT_ENGINE_MARKER: &str = "hardlog.raftlog";
 
+/// The file in the top directory of a backup that lists its files.
+pub const BACKUP_MANIFEST: &str = "manifest.json";
+/// The subdirectory of a backup that contains the copied files.
+pub const BACKUP_FILES: &str = "log";
+
 /// The names of the ballast files in `tmp/`: the two standby files, then the rewrite pool (see
 /// `stream::ballast`). Their names start with `spare-`, like those of preallocated segments.
 pub(crate) const BALLAST: [&str; 3] = ["spare-ballast-1", "spare-ballast-2", "spare-ballast-3"];

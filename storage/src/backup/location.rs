@@ -10,6 +10,7 @@
 
 use std::path::{Path, PathBuf};
 
+pub use crate::layout::{BACKUP_FILES as FILES, BACKUP_MANIFEST as MANIFEST};
 use crate::{
     fs::{Dir, DiskFs, Fs, StagingRole, staging},
     layout::{Classified, STAGING_LOCK, classify},
@@ -17,11 +18,6 @@ use crate::{
 
 /// Why a path for which [`is_unfinished`] holds cannot be used, and the next step.
 pub const UNFINISHED: &str = staging::UNFINISHED;
-
-/// The file name of the manifest.
-pub const MANIFEST: &str = "manifest.json";
-/// The subdirectory that contains the copied files.
-pub const FILES: &str = "log";
 
 /// Returns whether `dir` is a backup, and not a log with foreign files of the same names.
 #[must_use]

@@ -41,7 +41,7 @@ use crate::{
     assess::records::losses_in,
     batch::groups::{GroupNumber, corruption::CorruptGroups},
     core::tail::{Tail, TailBatch},
-    directory::{Inventory, is_backup_copy, is_log, lock, occupied},
+    directory::{Inventory, check_no_backup, is_backup_copy, is_log, lock, occupied},
     entry::LogId,
     envelope::Codec,
     error::{Error, Evidence, Reason, Result},
@@ -93,7 +93,9 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     let started = Instant::now();
     let root = fs.root().to_path_buf();
     // Any new file would keep an unfinished restore from being repeated.
-    is_log(&*fs)?;
+    if !is_log(&*fs)? {
+        check_no_backup(&*fs)?;
+    }
     fs.make_dirs().map_err(|e| Error::io("make directories in", &root, e))?;
     let lock = lock(&*fs)?;
     if let Some(found) = occupied(&*fs)? {
