@@ -16,7 +16,7 @@ use std::{
 use hardlog::{
     DataLoss, Groups, HardState, LogReader, Mode,
     error::Damage,
-    internal::{Group, printable},
+    internal::{Client, Group, printable},
 };
 use hardlog_adapter_core::key_values::{Header, OWNER_SLOT, Replay};
 
@@ -110,8 +110,9 @@ struct Loader<'a> {
 ///
 /// # Errors
 /// `Corruption` if there is damage that the resolution does not cover; no region is changed then.
-/// `Io`.
+/// `Other` if the directory belongs to another client. `Io`.
 pub(crate) fn load(groups: Groups, config: &Config, operator: Operator<'_>) -> Result<Store> {
+    check_no_other_client(&groups, config)?;
     let mut loader = Loader {
         groups: &groups,
         table: HashMap::default(),
@@ -159,6 +160,27 @@ pub(crate) fn load(groups: Groups, config: &Config, operator: Operator<'_>) -> R
         }
     }
     Ok(store)
+}
+
+/// Fails if any log has the mark of another client. Its groups would pass for damaged regions.
+fn check_no_other_client(groups: &Groups, config: &Config) -> Result<()> {
+    let of_default = groups.default_log().ok().and_then(|log| Client::of(|slot| log.meta(slot)));
+    let added = groups.list().into_iter().filter_map(|it| groups.group(it.key));
+    let of_added = added.filter_map(|group| Client::of(|slot| group.meta(slot)));
+    for client in of_default.into_iter().chain(of_added) {
+        let name = match client {
+            Client::Companion => continue,
+            Client::Openraft => "hardlog-openraft",
+            Client::RaftRs => "hardlog-raft-rs",
+            Client::Node => "hardlog-raft",
+        };
+        return Err(Error::other(format!(
+            "cannot open {}: it holds a log of {name}, not regions of hardlog-raft-engine; check \
+             the path",
+            printable(Path::new(&config.dir))
+        )));
+    }
+    Ok(())
 }
 
 impl Loader<'_> {

@@ -3,8 +3,11 @@
 use std::{fs, path::Path, process::Command, sync::Arc};
 
 use hardlog::{
-    Groups, Log, MasterKey, Options,
-    internal::layout::{RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER},
+    Class, Groups, Log, MasterKey, Options,
+    internal::{
+        Client,
+        layout::{RAFT_ENGINE_GUARD, RAFT_ENGINE_MARKER},
+    },
 };
 use hardlog_raft_engine::{
     Config, Engine, Error, ReadableSize, Resolution, env::DefaultFileSystem,
@@ -41,9 +44,11 @@ fn a_directory_has_one_engine_and_is_not_restarted_empty() {
     assert!(Engine::open(config(&dir)).unwrap().is_empty());
 }
 
-#[test]
-fn no_open_creates_the_parent_of_a_directory() {
-    let opens: [fn(Config) -> Result<(), Error>; 4] = [
+type Open = fn(Config) -> Result<(), Error>;
+
+/// Every call that opens a directory.
+fn opens() -> [Open; 4] {
+    let opens: [Open; 4] = [
         |config| Engine::open(config).map(drop),
         |config| Engine::open_with_options(config, |it| it.create_if_missing(true)).map(drop),
         |config| Engine::open_with_file_system(config, Arc::new(DefaultFileSystem)).map(drop),
@@ -56,7 +61,55 @@ fn no_open_creates_the_parent_of_a_directory() {
         include_str!("../../src/engine/open.rs").matches("pub fn ").count(),
         opens.len() + 2
     );
-    for (open, is_spill) in opens.into_iter().flat_map(|open| [(open, false), (open, true)]) {
+    opens
+}
+
+#[test]
+fn no_open_starts_empty_in_a_backup() {
+    let home = tempfile::tempdir().unwrap();
+    let backup = home.path();
+    drop(Engine::open(config(&backup.join("log"))).unwrap());
+    fs::write(backup.join("manifest.json"), "{}").unwrap();
+    let errors = opens().map(|open| open(config(backup)).unwrap_err().to_string());
+    let of_log = [
+        Log::create(backup, Options::new()).unwrap_err(),
+        Groups::open(backup, Options::new().create_if_missing(true)).unwrap_err(),
+    ];
+    // The last of the opens never creates a log.
+    for error in errors.into_iter().take(3).chain(of_log.map(|it| it.to_string())) {
+        assert!(error.contains("wal-tool restore"), "{error}");
+    }
+    assert_eq!(fs::read_dir(backup).unwrap().count(), 2);
+}
+
+#[test]
+fn no_open_or_resolution_changes_the_groups_of_another_client() {
+    for client in [Client::Openraft, Client::RaftRs, Client::Node] {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path();
+        let groups = Groups::create(dir, Options::new()).unwrap();
+        // One mark also protects the groups that its client has not opened yet.
+        groups.add(7).unwrap().save_vote(1, 1).unwrap();
+        let mark = client.mark(false);
+        groups.add(8).unwrap().save_meta(Client::SLOT, Class::Ordered, &mark).unwrap();
+        groups.close().unwrap();
+        let discard: Open = |config| {
+            let resolution = Resolution { discard: vec![7, 8], accepts_loss: true };
+            Engine::resolve(config, Options::new(), &resolution)
+        };
+        for open in opens().into_iter().chain([discard]) {
+            let error = open(config(dir)).unwrap_err().to_string();
+            let name = str::from_utf8(&mark[1..]).unwrap();
+            assert!(error.contains(&format!("a log of {name},")), "{error}");
+        }
+        assert_eq!(Groups::open(dir, Options::new()).unwrap().0.list().len(), 2);
+        assert!(!dir.join(RAFT_ENGINE_MARKER).exists() && !dir.join(RAFT_ENGINE_GUARD).exists());
+    }
+}
+
+#[test]
+fn no_open_creates_the_parent_of_a_directory() {
+    for (open, is_spill) in opens().into_iter().flat_map(|open| [(open, false), (open, true)]) {
         let home = tempfile::tempdir().unwrap();
         let [present, missing] = ["raft", "volume/raft"].map(|it| config(&home.path().join(it)));
         let config = match is_spill {
