@@ -15,7 +15,7 @@ const CLIENTS: [(&str, &str); 5] = [
 ];
 
 /// The files outside `clients/` that name a slot of a client. None of them may infer the client.
-const SLOT_USERS: [&str; 8] = [
+const SLOT_USERS: [&str; 9] = [
     // This defines the keys.
     "storage/src/hard_state/slots.rs",
     // This uses slots of a log of its own.
@@ -26,7 +26,8 @@ const SLOT_USERS: [&str; 8] = [
     // These ask `Client::of` first.
     "storage/src/inspect/advice.rs",
     "wal-tool/src/report/hard_state.rs",
-    // This reads a key that hardlog-raft-engine has reserved.
+    // These read a key that hardlog-raft-engine has reserved.
+    "wal-tool/src/report/advice.rs",
     "wal-tool/src/plan/summary.rs",
     // This ignores a snapshot with a reserved id.
     "storage/src/repair/plan/log/snapshot.rs",

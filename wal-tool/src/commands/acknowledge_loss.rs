@@ -131,7 +131,7 @@ fn check(report: &VerifyReport, args: &Args) -> Result<(), Failure> {
     let why = if report.is_raft_node() {
         let (when, command) = advice::rescue(report, &args.dir);
         &format!("it is a log of hardlog-raft. {when} {command}")
-    } else if advice::has_regions(&args.dir) {
+    } else if advice::has_regions(report, &args.dir) {
         advice::RESOLVE_FIRST
     } else {
         return Ok(());

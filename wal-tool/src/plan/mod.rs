@@ -99,7 +99,7 @@ impl<'a> PlanCommand<'a> {
         let (dir, request) = (self.dir, repair_options.for_group(self.group).with_keys(keys));
         let request = request.allow_plaintext(self.allows_plaintext);
         let request =
-            request.cut_groups(|group, drops| !(drops && advice::is_open_companion(group)));
+            request.cut_groups(|group, drops| !(drops && advice::opens_without_repair(group)));
         // Read the device, like `verify`, so that a repair sees the damage that was reported.
         let disk = repair::retry_reads(Arc::new(DiskFs::new(dir)));
         internal::check_keys(&*disk, keys)?;

@@ -11,8 +11,9 @@ use hardlog::{
     inspect::{
         Advice, Code, Condition, Finding, GroupSummary, Outcome, Severity, Summary, VerifyReport,
     },
-    internal::{OnlyCopyStep, layout::RAFT_ENGINE_MARKER, location},
+    internal::{OnlyCopyStep, is_companion, layout::RAFT_ENGINE_MARKER, location},
 };
+use hardlog_adapter_core::key_values::HEAD_SLOT;
 
 use crate::{
     base::{
@@ -172,7 +173,9 @@ pub(crate) fn print(
     for reason in reasons(advice, report) {
         out.paragraph("  ", &reason)?;
     }
-    if matches!(advice, Advice::StartWithoutVoting | Advice::ReplaceGroups) && has_regions(dir) {
+    if matches!(advice, Advice::StartWithoutVoting | Advice::ReplaceGroups)
+        && has_regions(report, dir)
+    {
         out.paragraph("  ", RESOLVE_FIRST)?;
     }
     if advice == Advice::Repair {
@@ -202,10 +205,10 @@ fn print_for_only_copy(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::
         Some(OnlyCopyStep::Acknowledge) if report.unauthenticated && report.groups.is_empty() => {
             ("this shows the next step", next::with_key("verify", dir, GroupSelector::default()))
         }
-        Some(OnlyCopyStep::Acknowledge) if has_regions(dir) && report.is_backup_copy => {
+        Some(OnlyCopyStep::Acknowledge) if has_regions(report, dir) && report.is_backup_copy => {
             ("accept the loss to use it", format!("{} --accept-loss", resolve(report, dir)))
         }
-        Some(OnlyCopyStep::Acknowledge) if has_regions(dir) => {
+        Some(OnlyCopyStep::Acknowledge) if has_regions(report, dir) => {
             ("this shows the choices", resolve(report, dir))
         }
         Some(OnlyCopyStep::Acknowledge) => (
@@ -236,19 +239,21 @@ fn step_for_damage(
                        obsolete, and what it loses otherwise";
         return (purpose, resolve(report, dir));
     }
+    let has_regions = has_regions(report, dir);
+    let needs_no_repair = has_regions && lacks_only_entries && !others.is_empty();
+    if needs_no_repair && report.logs_with_loss().next().is_some() {
+        return ("this shows the choices", resolve(report, dir));
+    }
     let key = match others[..] {
         [] => first,
         // Without the key, it may be a companion.
-        [only] if companions.is_empty() && !(report.unauthenticated && has_regions(dir)) => {
-            only.key
-        }
+        _ if report.unauthenticated && has_regions => None,
+        // A plan for all groups leaves these regions out.
+        _ if needs_no_repair => first,
+        [only] if companions.is_empty() => only.key,
         _ => None,
     };
-    let purpose = if lacks_only_entries
-        && !others.is_empty()
-        && has_regions(dir)
-        && report.logs_with_loss().next().is_none()
-    {
+    let purpose = if needs_no_repair {
         "the node can start as it is, and only reads of the damaged entries fail. This shows what \
          a repair would drop"
     } else {
@@ -257,11 +262,19 @@ fn step_for_damage(
     (purpose, next::with_key("repair", dir, GroupSelector { key }))
 }
 
-/// Returns whether `group` holds the key-values of a region of hardlog-raft-engine, and opens. A
-/// repair would record a loss, whereas the adapter can tell if the damaged values are obsolete.
-pub(crate) fn is_open_companion(group: &GroupSummary) -> bool {
-    group.condition != Condition::Corrupt
-        && hardlog::internal::is_companion(|key| group.log.slot(key))
+/// Returns whether hardlog-raft-engine has written `group`, and opens it without a repair. That would
+/// drop the intact entries of a region, or record a loss although a damaged value may be obsolete.
+pub(crate) fn opens_without_repair(group: &GroupSummary) -> bool {
+    group.condition != Condition::Corrupt && is_region_or_companion(group)
+}
+
+fn is_open_companion(group: &GroupSummary) -> bool {
+    group.condition != Condition::Corrupt && is_companion(|key| group.log.slot(key))
+}
+
+/// Returns whether `group` has a slot whose key hardlog-raft-engine has reserved.
+fn is_region_or_companion(group: &GroupSummary) -> bool {
+    group.log.slot(HEAD_SLOT).is_some() || is_companion(|key| group.log.slot(key))
 }
 
 /// Prints [`Advice::Repair`] after a repair whose replica could not restore some groups.
@@ -276,15 +289,16 @@ pub(crate) fn print_for_remaining_groups(
     for reason in reasons(Advice::Repair, report) {
         out.paragraph("  ", &reason)?;
     }
-    if has_regions(dir) {
+    if has_regions(report, dir) {
         return out.paragraph("  ", RESOLVE_FIRST);
     }
     out.paragraph("  ", "The other groups can run in the meantime.")
 }
 
-/// Whether hardlog-raft-engine uses the directory.
-pub(crate) fn has_regions(dir: &Path) -> bool {
-    dir.join(RAFT_ENGINE_MARKER).is_file()
+/// Returns whether hardlog-raft-engine uses the directory. A copy may lack the marker file, but that
+/// is the only evidence if the slots are lost or cannot be decrypted.
+pub(crate) fn has_regions(report: &VerifyReport, dir: &Path) -> bool {
+    report.added().any(is_region_or_companion) || dir.join(RAFT_ENGINE_MARKER).is_file()
 }
 
 fn reasons(advice: Advice, report: &VerifyReport) -> Vec<String> {

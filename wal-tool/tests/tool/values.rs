@@ -124,6 +124,49 @@ fn the_advice_after_a_loss_names_the_program_that_lets_the_node_start() {
     tool(home, &format!("{command} --apply --plan-digest {digest} --accept-loss 2..2"));
     let verified = text(&tool(home, "verify n1").stdout);
     assert!(verified.contains("hardlog-resolve"), "{verified}");
+    // An import has the slots, but not this file.
+    fs::remove_file(home.join("n1/hardlog.raftlog")).expect("delete the marker");
+    let verified = text(&tool(home, "verify n1").stdout);
+    assert!(verified.contains("hardlog-resolve n1"), "{verified}");
+    let refused = tool(home, "acknowledge-loss n1");
+    assert!(
+        code(&refused) == 6 && text(&refused.stderr).contains("hardlog-resolve"),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn the_advice_cuts_no_region_that_only_has_a_damaged_payload() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    let dir = home.join("n1");
+    drop(write(&dir));
+    let config = Config { dir: dir.display().to_string(), ..Config::default() };
+    let options = config.to_options();
+    let (groups, _) = hardlog::Groups::open(&dir, options.clone()).expect("open the log");
+    for (key, payload) in [(1, "damaged"), (1, "intact"), (2, "headless"), (2, "later")] {
+        let mut log = groups.get(key).expect("get the group");
+        log.append_commands(0, [payload]).expect("append");
+        log.sync().expect("sync");
+    }
+    groups.close().expect("close the log");
+    corrupt(&dir, b"damaged");
+    for (path, mut bytes) in tree(&dir) {
+        let find = |part: &[u8]| bytes.windows(part.len()).rposition(|it| it == part);
+        if let Some((start, end)) = find(b"intact").zip(find(b"headless")) {
+            bytes[start + b"intact".len().next_multiple_of(8) + 16..end].fill(0);
+            fs::write(path, bytes).expect("write the file");
+        }
+    }
+    let advice = drills::output_of(home, "verify n1");
+    assert!(advice.contains("1 faulty: 1;") && advice.contains("corrupt"), "{advice}");
+    assert!(advice.contains("repair n1") && !advice.contains("--group 1"), "{advice}");
+    let advice = drills::apply(home, "repair n1");
+    assert!(advice.contains("choices: hardlog-resolve n1"), "{advice}");
+    let resolution = Resolution { accepts_loss: true, ..Resolution::default() };
+    Engine::resolve(config.clone(), options, &resolution).expect("keep the regions");
+    assert_eq!(Engine::open(config).expect("open the engine").last_index(1), Some(2));
+    assert!(drills::output_of(home, "verify n1").contains("the node can start as it is"));
 }
 
 /// Writes large values to region 1, in segments of 64 KiB. Returns the segments, oldest first.

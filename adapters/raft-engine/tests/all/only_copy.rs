@@ -246,7 +246,8 @@ fn follow_advice(disk: &SimFs) -> Result<(Engine, String), String> {
             }
         };
         let request = RepairOptions::default().for_group(key);
-        let request = request.cut_groups(|group, drops| !(drops && is_open_companion(group)));
+        let request =
+            request.cut_groups(|group, drops| !drops || group.condition == Condition::Corrupt);
         let plan = request.plan(disk).unwrap();
         let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(Index::MAX));
         let how = ApplyOptions { accept, options: model::options(), ..ApplyOptions::default() };
