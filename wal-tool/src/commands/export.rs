@@ -19,6 +19,7 @@ use hardlog::{
     inspect::{LiveEntries, Outcome, Summary, VerifyReport},
     internal::LogItem,
 };
+use hardlog_adapter_core::key_values::{Header, join_head};
 
 use crate::{
     base::{
@@ -104,8 +105,18 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     Ok(if is_damaged { DAMAGED } else { exit::CLEAN })
 }
 
-/// Fails if the directory has groups, and the arguments do not say which logs to export.
+/// Fails if the directory has groups, and the arguments do not say which logs to export, or select
+/// only a part of a region of hardlog-raft-engine.
 fn check_selected(args: &Args, report: &VerifyReport) -> Result<(), Failure> {
+    let head = join_head(|slot| Some(Vec::from(report.summary.slot(slot)?).into()));
+    if let Some(link) = Header::decode(&head).and_then(|(header, _)| header.companion) {
+        return Err(Failure::Refused(format!(
+            "cannot export one region of {}: that would omit its key-values in group {}; pass \
+             --all-groups, or read the region with the commands dump and values",
+            args.dir.display(),
+            link.key
+        )));
+    }
     let is_selected = args.all_groups || args.default_log || args.selector.key.is_some();
     let keys: Vec<_> = report.added().map(|group| group.key).collect();
     match group_text::describe_affected(&keys) {

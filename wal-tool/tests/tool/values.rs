@@ -169,6 +169,17 @@ fn the_advice_cuts_no_region_that_only_has_a_damaged_payload() {
     assert!(drills::output_of(home, "verify n1").contains("the node can start as it is"));
 }
 
+#[test]
+fn a_region_is_not_exported_without_its_companion() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    drop(write(&home.join("n1")));
+    let refused = tool(home, "export n1 --group 2");
+    assert!(code(&refused) == 6 && refused.stdout.is_empty(), "{refused:?}");
+    keys::succeed(home, "export n1 --group 1");
+    keys::succeed(home, "export n1 --all-groups");
+}
+
 /// Writes large values to region 1, in segments of 64 KiB. Returns the segments, oldest first.
 fn write_segments(dir: &Path) -> Vec<PathBuf> {
     let dir_text = dir.to_string_lossy().into_owned();
