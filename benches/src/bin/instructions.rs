@@ -352,7 +352,8 @@ fn open(dir: &Path, runs: u64) {
         .expect("the scratch directory should be writable");
     appends(&mut log, 4, 800, |_| ());
     log.sync().expect("benchmark I/O should succeed");
-    drop(log);
+    // A drop would write a marker, which a killed process does not.
+    std::mem::forget(log);
     for run in 0..runs {
         let again = dir.join(format!("again-{run}"));
         link(&dir.join("log"), &again).expect("hard-linking the log should succeed");
