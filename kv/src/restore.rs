@@ -261,13 +261,10 @@ fn verified_log(from: &Path) -> Result<Source, Failure> {
     Ok(Source { log, is_damaged: manifest.verdict == "damaged" })
 }
 
-/// Whether a file is missing or its disk cannot read it. A shortage or a denied permission says
-/// nothing about the backup.
+/// Whether a file of the backup is lost, or a directory and a file have taken each other's place.
 fn shows_loss(error: &io::Error) -> bool {
-    use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
-    const EIO: i32 = 5;
-    matches!(error.kind(), NotFound | IsADirectory | NotADirectory)
-        || error.raw_os_error() == Some(EIO)
+    use io::ErrorKind::{IsADirectory, NotADirectory};
+    hardlog::internal::shows_loss(error) || matches!(error.kind(), IsADirectory | NotADirectory)
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Failure {

@@ -13,6 +13,7 @@ pub use crate::{
     clients::{Client, is_companion, openraft::OpenraftSlots},
     directory::copy_mark::{mark_as_copy, unmark_copy},
     error::shell::{invoked_as, is_printable, printable, shell_quote, shell_word},
+    fs::shortage::shows_loss,
     fs::{
         holder::format_lock_holder, lock_unpoisoned, staging::StagingRole, sync_point::SyncPoint,
     },

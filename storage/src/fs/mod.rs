@@ -23,7 +23,7 @@ pub(crate) mod paced;
 mod process;
 pub(crate) mod reread;
 pub(crate) mod sectors;
-mod shortage;
+pub(crate) mod shortage;
 #[cfg(feature = "sim")]
 pub mod sim;
 pub(crate) mod staging;

@@ -9,7 +9,8 @@ use super::disk::{is_out_of_descriptors, is_out_of_memory, is_unreadable};
 
 /// Returns whether a file is missing, was replaced, is not a regular file or has unreadable sectors.
 /// No other error may count as damage: a shortage or a denied permission says nothing about the data.
-pub(crate) fn shows_loss(error: &io::Error) -> bool {
+#[must_use]
+pub fn shows_loss(error: &io::Error) -> bool {
     let is_irregular = error.kind() == ErrorKind::InvalidInput && error.raw_os_error().is_none();
     error.kind() == ErrorKind::NotFound || is_irregular || is_unreadable(error)
 }
