@@ -6,7 +6,7 @@ use hardlog::{
     Groups, Log, Options,
     fs::{
         Dir,
-        sim::{Call, ENOSPC, Effect, Fault, SimFs, When},
+        sim::{Call, ENOSPC, Effect, Fault, Model, Rng, SimFs, When},
     },
     inspect::{Outcome, VerifyOptions, verify},
 };
@@ -42,6 +42,17 @@ fn a_drop_records_what_is_durable_and_syncs_nothing() {
             assert_eq!(fs.count(Call::Sync), sync_count, "{len} bytes");
             assert_eq!(after_damage(&fs), Outcome::Damaged, "{len} bytes, groups: {has_groups}");
         }
+    }
+}
+
+/// The marker is not synced, so its loss must not look like a torn write.
+#[test]
+fn a_power_cut_after_a_drop_leaves_a_clean_end() {
+    let (fs, options) = (SimFs::new(1), Options::new().background(false));
+    write(&mut Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap(), 100, 0);
+    for image in fs.crash_images(Model::Strict, 64, &mut Rng::new(1)) {
+        let (log, _) = Log::open_on(Arc::new(image.fs), options.clone()).unwrap();
+        assert_eq!((log.next_log_index(), log.data_loss()), (3, None));
     }
 }
 

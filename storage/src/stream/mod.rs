@@ -330,7 +330,9 @@ impl Stream {
         self.sync_len_for(need)?;
         // The padding must show that the marker's page was written: it gets a tag, and loses the
         // last end mark. Without later batches, that is not worth touching another page.
-        let has_tag = occasion != Occasion::Close && tag_offset(self.offsets.end()).is_some();
+        let is_last = occasion == Occasion::Close
+            || occasion == Occasion::Drop && self.offsets.durable() == seq;
+        let has_tag = !is_last && tag_offset(self.offsets.end()).is_some();
         let writes_padding = has_tag || self.active().header.recycled;
         let start = if writes_padding { self.offsets.end() } else { offset };
         let mut bytes = vec![0; usize::try_from(offset - start).expect("within a segment")];

@@ -260,11 +260,12 @@ impl SimCluster {
         self.trace_end(id, end);
         self.drop_connections(id);
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        if let Some(process) = host.clear_process() {
-            self.checks.ended(id, &process);
+        // Dropping the process tells pending callers that their outcome is unknown. It also writes a
+        // marker, which a crash does not, so it comes after the disk's image.
+        let process = host.clear_process();
+        if let Some(process) = &process {
+            self.checks.ended(id, process);
             host.last_stop = end;
-            // Dropping the process tells pending callers that their outcome is unknown.
-            drop(process);
         } else if end == End::PowerCut {
             host.last_stop = end;
         }
@@ -276,6 +277,7 @@ impl SimCluster {
         };
         host.staging = host.staging.as_ref().map(&mut left);
         host.disk = left(&host.disk);
+        drop(process);
         host.disk.set_capacity(None);
         host.faulted = false;
         let (generation, now) = (host.generation, self.now);
