@@ -57,11 +57,6 @@ fn examine(dir: &Path, keys: &[MasterKey]) -> Result<LiveEntries, Failure> {
     }
     let entries = LiveEntries::with_keys(&fs, None, keys).map_err(settings::encryption::explain)?;
     let report = entries.report();
-    if let Some(trouble) = report.troubles.first() {
-        return Err(
-            format!("cannot read the log: {trouble}; remove the cause and try again").into()
-        );
-    }
     if report.summary.log_id.is_some() && report.key_id.is_none() && !keys.is_empty() {
         return Err("a key was given, but the log is not encrypted; omit the key".into());
     }

@@ -17,7 +17,7 @@ use hardlog::{
     Batch, Class, DataLoss, Entry, EntryId, HardState, Index, Log, MasterKey, Mode, Options,
     SnapshotStore,
     fs::{DiskFs, Fs},
-    inspect::{LiveEntries, LiveItem, Outcome, ReadFailure, VerifyReport},
+    inspect::{LiveEntries, LiveItem, Outcome, VerifyReport},
     internal::{
         Base, LogStart,
         slots::{DISOWNED_SLOT, FIRST_MEMBERS_SLOT},
@@ -119,9 +119,6 @@ pub enum RestoreError {
          data. Put a key into the options, or set `Restore::drops_encryption`"
     )]
     DropsEncryption,
-    /// A file of the backup could not be read, for a reason that shows no damage.
-    #[error("cannot read the backup: {0}; remove the cause and try again")]
-    Unreadable(ReadFailure),
 }
 
 impl Restore {
@@ -156,9 +153,6 @@ impl Restore {
     ) -> Result<Self, RestoreError> {
         let entries = LiveEntries::with_keys(&*source, None, keys)?;
         let (report, summary) = (entries.report(), &entries.report().summary);
-        if let Some(trouble) = report.troubles.first() {
-            return Err(RestoreError::Unreadable(trouble.clone()));
-        }
         // Corruption may hide the end of the log, but it cannot have changed a committed prefix.
         let trusted = matches!(report.outcome(), Outcome::Clean | Outcome::Heals)
             || index.is_some_and(|index| index <= summary.hard_state.commit);

@@ -253,7 +253,7 @@ fn an_error_that_shows_no_loss_never_makes_a_backup_corrupt_or_changes_the_plan(
             disk.inject(Fault::once(When::Kind(Call::Open, open), Effect::Fail(errno)));
             match Restore::plan_on(Arc::new(disk.clone()), index, &[]) {
                 Ok(restore) => assert_eq!((restore.index(), restore.safeguards), (last, Some(0))),
-                Err(error @ (RestoreError::Unreadable(_) | RestoreError::Log(_))) => {
+                Err(error @ RestoreError::Log(_)) => {
                     assert!(error.to_string().contains(&cause), "open {open}: {error}");
                 }
                 Err(error) => panic!("open {open}: {error}"),
