@@ -105,18 +105,23 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     Ok(if is_damaged { DAMAGED } else { exit::CLEAN })
 }
 
-/// Fails if the directory has groups, and the arguments do not say which logs to export, or select
-/// only a part of a region of hardlog-raft-engine.
-fn check_selected(args: &Args, report: &VerifyReport) -> Result<(), Failure> {
+/// Fails if the selected log is only a part of a region of hardlog-raft-engine.
+pub(crate) fn check_whole_region(dir: &Path, report: &VerifyReport) -> Result<(), Failure> {
     let head = join_head(|slot| Some(Vec::from(report.summary.slot(slot)?).into()));
-    if let Some(link) = Header::decode(&head).and_then(|(header, _)| header.companion) {
-        return Err(Failure::Refused(format!(
-            "cannot export one region of {}: that would omit its key-values in group {}; pass \
-             --all-groups, or read the region with the commands dump and values",
-            args.dir.display(),
-            link.key
-        )));
-    }
+    let Some(link) = Header::decode(&head).and_then(|(header, _)| header.companion) else {
+        return Ok(());
+    };
+    Err(Failure::Refused(format!(
+        "cannot copy one region of {}: that would omit its key-values in group {}; repair it in \
+         place, export --all-groups, or read it with the commands dump and values",
+        dir.display(),
+        link.key
+    )))
+}
+
+/// Fails if the directory has groups, and the arguments do not say which logs to export.
+fn check_selected(args: &Args, report: &VerifyReport) -> Result<(), Failure> {
+    check_whole_region(&args.dir, report)?;
     let is_selected = args.all_groups || args.default_log || args.selector.key.is_some();
     let keys: Vec<_> = report.added().map(|group| group.key).collect();
     match group_text::describe_affected(&keys) {

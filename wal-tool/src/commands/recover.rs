@@ -78,6 +78,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     out.clear_progress();
     let mut recovered = recovered?;
     drop(to);
+    super::export::check_whole_region(&args.dir, &recovered.report)?;
     let unfinished = match &moved {
         Some(before) => interrupt::deferred(|| complete_move(args, before, staged))?.err(),
         None => staged.commit().map(|()| None)?,
@@ -118,7 +119,8 @@ fn check_movable(args: &Args) -> Result<Inventory, Failure> {
             false => "delete it, and repeat the command".to_owned(),
         };
         Err(Failure::Refused(format!(
-            "cannot move {old}: {new} is not empty; if an unfinished move of {old} has left it, {next}"
+            "cannot move {old}: {new} is not empty; if {old} is the original log, not a restored \
+             one, and an unfinished move of it has left that, {next}"
         )))
     } else if found.is_backup_copy {
         Err(not_moved(args, "it is a copy itself, and may lack votes"))

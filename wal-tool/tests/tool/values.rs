@@ -170,12 +170,15 @@ fn the_advice_cuts_no_region_that_only_has_a_damaged_payload() {
 }
 
 #[test]
-fn a_region_is_not_exported_without_its_companion() {
+fn a_region_is_not_copied_without_its_companion() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     drop(write(&home.join("n1")));
-    let refused = tool(home, "export n1 --group 2");
-    assert!(code(&refused) == 6 && refused.stdout.is_empty(), "{refused:?}");
+    for command in ["export n1 --group 2", "recover n1 --group 2 --output new"] {
+        let refused = tool(home, command);
+        assert!(code(&refused) == 6 && refused.stdout.is_empty(), "{refused:?}");
+    }
+    assert!(!home.join("new").exists());
     keys::succeed(home, "export n1 --group 1");
     keys::succeed(home, "export n1 --all-groups");
 }
