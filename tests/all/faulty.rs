@@ -173,7 +173,10 @@ fn a_lack_of_descriptors_never_makes_an_entry_faulty() {
     groups.close().unwrap();
     let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
     fail_reads(&fs, EMFILE);
+    assert!(groups.get(1).unwrap_err().is_shortage());
+    fs.clear_faults();
     let late = groups.get(1).unwrap();
+    fail_reads(&fs, EMFILE);
     assert!(matches!(late.at(4), Err(Error::Io { .. })));
     assert_eq!(faulty_indexes(&late), [0; 0]);
 }

@@ -7,7 +7,7 @@ use std::{
 
 use hardlog::{
     Entry, Log, Options,
-    fs::{Dir, sim::SimFs},
+    fs::sim::SimFs,
 };
 
 use super::*;
@@ -148,23 +148,13 @@ fn a_transfer_starts_over_if_the_first_chunk_of_the_new_file_is_lost() {
 /// The id of a file was its CRC.
 #[test]
 fn a_transfer_starts_over_if_the_new_file_has_the_same_crc() {
-    const SALT_OFFSET: usize = 80;
-    /// Adding the polynomial to a field leaves every CRC-32 of it unchanged.
-    const POLYNOMIAL: u64 = 0x1_db71_0641;
     for is_repair in [false, true] {
         let [sender, mut receiver] = begin(is_repair);
         // A disk with the same seed draws the same salt.
-        let disk = SimFs::new(sender.id);
-        let mut twin = Node::create_on(sender.id, disk.clone());
+        let mut twin = Node::create_on(sender.id, SimFs::new(sender.id));
         twin.write("cba");
-        let name = disk.names(Dir::Snapshots).remove(0);
-        let mut file = disk.read_file(Dir::Snapshots, &name).unwrap();
-        for (byte, change) in file[SALT_OFFSET..].iter_mut().zip(POLYNOMIAL.to_le_bytes()) {
-            *byte ^= change;
-        }
-        disk.write_file(Dir::Snapshots, &name, &file);
-        let mark = |node: &Node| node.log.snapshots().open(ID).unwrap().mark();
-        assert_eq!(mark(&twin), mark(&sender));
+        let offer = |node: &Node| node.log.snapshots().open(ID).unwrap().offer();
+        assert_eq!(offer(&twin), offer(&sender));
         assert_eq!(twin.finish(&mut receiver, RECORD_LEN, is_repair), "cba");
     }
 }
