@@ -295,7 +295,9 @@ impl SimFs {
     ) -> io::Result<T> {
         let me = thread::current().id();
         let reentered = *lock_unpoisoned(&self.shared.hook_thread) == Some(me);
-        let mut hook = (!reentered).then(|| lock_unpoisoned(&self.shared.hook));
+        // A log that is dropped after a hook has panicked still writes, and a second panic would abort.
+        let mut hook =
+            (!reentered && !thread::panicking()).then(|| lock_unpoisoned(&self.shared.hook));
         let result = {
             let mut state = self.state();
             let number = state.counts.mutating;
