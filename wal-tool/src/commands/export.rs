@@ -19,7 +19,6 @@ use hardlog::{
     inspect::{LiveEntries, Outcome, Summary, VerifyReport},
     internal::LogItem,
 };
-use hardlog_adapter_core::key_values::{Header, join_head};
 
 use crate::{
     base::{
@@ -34,7 +33,7 @@ use crate::{
         options::GroupSelector,
         source::{Visitor, in_order, pin_briefly, read_log, store},
     },
-    report::{group_text, next},
+    report::{copy::check_whole_region, group_text, next},
 };
 
 /// Export a log, or all groups, as newline-delimited JSON.
@@ -103,20 +102,6 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         note(&format!("the export is incomplete; run {}", next::verify(&args.dir)));
     }
     Ok(if is_damaged { DAMAGED } else { exit::CLEAN })
-}
-
-/// Fails if the selected log is only a part of a region of hardlog-raft-engine.
-pub(crate) fn check_whole_region(dir: &Path, report: &VerifyReport) -> Result<(), Failure> {
-    let head = join_head(|slot| Some(Vec::from(report.summary.slot(slot)?).into()));
-    let Some(link) = Header::decode(&head).and_then(|(header, _)| header.companion) else {
-        return Ok(());
-    };
-    Err(Failure::Refused(format!(
-        "cannot copy one region of {}: that would omit its key-values in group {}; repair it in \
-         place, export --all-groups, or read it with the commands dump and values",
-        dir.display(),
-        link.key
-    )))
 }
 
 /// Fails if the directory has groups, and the arguments do not say which logs to export.

@@ -36,7 +36,12 @@ use crate::{
         paragraph,
         text::{dropped, warnings},
     },
-    report::{advice, copy::print_move_hint, json, next::shell_quote},
+    report::{
+        advice,
+        copy::{check_whole_region, print_move_hint},
+        json,
+        next::shell_quote,
+    },
 };
 
 /// Copy the entries before the first damaged one to a new directory, leaving the source
@@ -78,7 +83,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     out.clear_progress();
     let mut recovered = recovered?;
     drop(to);
-    super::export::check_whole_region(&args.dir, &recovered.report)?;
+    check_whole_region(&args.dir, &recovered.report)?;
     let unfinished = match &moved {
         Some(before) => interrupt::deferred(|| complete_move(args, before, staged))?.err(),
         None => staged.commit().map(|()| None)?,

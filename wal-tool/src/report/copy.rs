@@ -1,4 +1,4 @@
-//! Prints the progress and the result of a command that copies a log.
+//! Prints the progress and the result of a command that copies a log, or its refusal.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -6,6 +6,7 @@ use hardlog::{
     backup::{Backup, CopiedFile},
     inspect::{Outcome, VerifyReport},
 };
+use hardlog_adapter_core::key_values::{Header, join_head};
 
 use crate::{
     base::{
@@ -73,4 +74,18 @@ pub(crate) fn print_damage(
     }
     commands.extend(codes.into_iter().map(next::explain));
     out.next(&commands)
+}
+
+/// Fails if the selected log is only a part of a region of hardlog-raft-engine.
+pub(crate) fn check_whole_region(dir: &Path, report: &VerifyReport) -> Result<(), Failure> {
+    let head = join_head(|slot| Some(Vec::from(report.summary.slot(slot)?).into()));
+    let Some(link) = Header::decode(&head).and_then(|(header, _)| header.companion) else {
+        return Ok(());
+    };
+    Err(Failure::Refused(format!(
+        "cannot copy one region of {}: that would omit its key-values in group {}; repair it in \
+         place, export --all-groups, or read it with the commands dump and values",
+        dir.display(),
+        link.key
+    )))
 }
