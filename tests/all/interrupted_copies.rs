@@ -20,6 +20,9 @@ use hardlog_tests::{
     repair::interrupt,
 };
 
+/// The first sync of a copy's directory is that of its mark.
+const AFTER_MARK: u64 = 1;
+
 /// A closed log with several segments and a marked snapshot.
 fn several_segments() -> SimFs {
     let fs = SimFs::new(21);
@@ -70,8 +73,8 @@ fn an_interrupted_backup_never_opens_as_a_shorter_log() {
     for skip in controls([
         Skip::File("", ".wal"),
         Skip::File("", ".part"),
-        Skip::Names(Dir::Root, 0),
-        Skip::Names(Dir::Root, 1),
+        Skip::Names(Dir::Root, AFTER_MARK),
+        Skip::Names(Dir::Root, AFTER_MARK + 1),
         Skip::Names(Dir::Snapshots, 0),
     ]) {
         let missed = interrupt_backup(&from, &wrap_fs(skip));
@@ -89,7 +92,7 @@ fn an_interrupted_recovery_is_rejected_or_complete() {
         Skip::File("copy-", ""),
         Skip::Names(Dir::Quarantine, 0),
         Skip::AllNames(Dir::Snapshots),
-        Skip::Names(Dir::Root, 0),
+        Skip::Names(Dir::Root, AFTER_MARK),
     ]) {
         let missed = interrupt_recovery(&from, &wrap_fs(skip));
         println!("recover without {skip:?}: {missed:?}");
@@ -152,8 +155,8 @@ fn a_repair_deletes_nothing_until_its_backup_is_durable() {
     );
     for skip in controls([
         Skip::File("copy-", ""),
-        Skip::Names(Dir::Root, 0),
-        Skip::Names(Dir::Root, 1),
+        Skip::Names(Dir::Root, AFTER_MARK),
+        Skip::Names(Dir::Root, AFTER_MARK + 1),
         Skip::Names(Dir::Snapshots, 0),
     ]) {
         let missed = interrupt_truncation_backup(&from, &wrap_fs(skip));

@@ -5,10 +5,7 @@ use std::{
     time::Instant,
 };
 
-use hardlog::{
-    Entry, Log, Options,
-    fs::sim::SimFs,
-};
+use hardlog::{Entry, Log, Options, fs::sim::SimFs};
 
 use super::*;
 use crate::{
