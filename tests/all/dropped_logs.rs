@@ -1,6 +1,9 @@
 //! However a program lets go of its log, damage to the last synced batch is not taken for a torn write.
 
-use std::sync::Arc;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::Arc,
+};
 
 use hardlog::{
     Groups, Log, Options,
@@ -80,4 +83,27 @@ fn after_damage(fs: &SimFs) -> Outcome {
             .for_each(|at| fs.zero(Dir::Root, &name, at as u64..at as u64 + 4));
     }
     verify(fs, VerifyOptions::new(), &mut |_| {}).unwrap().outcome()
+}
+
+/// After a panic within a write, the log may not know where its data ends.
+#[test]
+fn a_panic_leaves_a_marker_unless_it_has_interrupted_a_write() {
+    for is_in_write in [false, true] {
+        let fs = SimFs::new(1);
+        let options = Options::new().background(false);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        write(&mut log, 100, 0);
+        let write_count = fs.count(Call::Write);
+        fs.on_step(|_, _| resume_unwind(Box::new(())));
+        let run = AssertUnwindSafe(move || {
+            let mut log = log;
+            log.append_commands(1, is_in_write.then_some("interrupted")).unwrap();
+            resume_unwind(Box::new(()));
+        });
+        catch_unwind(run).unwrap_err();
+        fs.clear_hook();
+        // That is the marker or the interrupted batch, and either proves the earlier batch durable.
+        assert_eq!(fs.count(Call::Write), write_count + 1);
+        assert_eq!(after_damage(&fs), Outcome::Damaged);
+    }
 }

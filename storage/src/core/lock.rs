@@ -37,6 +37,11 @@ impl WriterLock {
         lock(&self.writer)
     }
 
+    /// Whether a thread has panicked while it held the lock.
+    pub(super) fn is_poisoned(&self) -> bool {
+        self.writer.is_poisoned()
+    }
+
     /// Takes the lock only if it is free.
     pub(crate) fn if_idle(&self) -> Option<MutexGuard<'_, Writer>> {
         self.writer.try_lock().ok()

@@ -173,6 +173,11 @@ impl Core {
         self.sync_lock.try_lock().is_err()
     }
 
+    /// Whether a panic has interrupted a write or a sync, and may have left it half recorded.
+    pub(crate) fn was_interrupted(&self) -> bool {
+        self.writer_lock.is_poisoned() || self.sync_lock.is_poisoned()
+    }
+
     pub(crate) fn writer(&self) -> MutexGuard<'_, Writer> {
         self.writer_lock.lock()
     }

@@ -49,7 +49,7 @@ use self::{
 };
 use crate::{
     batch::state::LogState,
-    core::{Core, WalContents, tail::Tail},
+    core::{Core, WalContents, Writer, tail::Tail},
     entry::LogId,
     envelope::Codec,
     error::{Error, Result},
@@ -182,8 +182,9 @@ impl Wal {
         self.request_thread.wake.stop();
         self.scrub_thread.wake.stop();
         let reclaimer = self.reclaimer();
+        let needs_marker = |writer: &Writer| !self.was_interrupted() && writer.needs_idle_marker();
         let is_unwritable = self.health.is_halted() && self.health.check_poison().is_ok();
-        if is_unwritable && self.writer().needs_idle_marker() {
+        if is_unwritable && needs_marker(&self.writer()) {
             // After a failed write, only a successor can take the marker.
             self.report("replace the active segment", self.rotator().resume());
         }
@@ -191,7 +192,7 @@ impl Wal {
         // after the directory lock is released.
         let sync_guard = self.sync_lock();
         let mut writer = self.writer();
-        if writer.needs_idle_marker() {
+        if needs_marker(&writer) {
             // DURABILITY: no sync. The marker only adds evidence, as that of an idle log does.
             self.report("write an idle marker", writer.write_marker(Occasion::Drop).map(drop));
         }
